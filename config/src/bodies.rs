@@ -4,6 +4,7 @@
 //! This happens while the configuration is read, so that `check` finds their mistakes and a reload
 //! notices their changes.
 
+mod charset;
 mod formats;
 pub mod json_files;
 mod looking_pattern;
@@ -14,6 +15,7 @@ mod schema_pattern;
 mod template;
 mod yaml;
 
+pub use charset::{Charset, declared_encoding};
 pub use formats::{FormatRules, Strictness};
 pub use openapi::*;
 pub use schema::{BodySchema, SchemaViolation, ViolationKind};

@@ -42,6 +42,8 @@ pub struct Expression {
     /// Whether the expression's source text is hidden in output, because it has a value from an
     /// environment variable or a local file, which may be a secret.
     is_masked: bool,
+    /// Whether its result is an optional, as that of `query.?page`.
+    pub is_optional: bool,
     tree: IdedExpr,
     reads: Vec<InputRead>,
     patterns: Vec<Pattern>,

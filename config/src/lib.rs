@@ -69,9 +69,9 @@ pub use assembly::{
 };
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
-    BodySchema, BodyTemplate, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
+    BodySchema, BodyTemplate, Charset, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
     ParameterPlace, ParameterStyle, RenderedBody, SchemaViolation, Strictness, TemplateFailure,
-    TemplateRole, ValueShape, ViolationKind, yaml_options,
+    TemplateRole, ValueShape, ViolationKind, declared_encoding, yaml_options,
 };
 pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use descriptor_table::DescriptorTable;
@@ -109,7 +109,7 @@ pub use protection::{Guard, Protection};
 pub use quota::{Quota, QuotaWindow, TimeZone};
 pub use recording_source::RecordedInputs;
 pub use request_values::{
-    ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named,
+    ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named, php_name,
 };
 pub use revision::Revision;
 pub use routing_table::{

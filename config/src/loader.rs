@@ -217,8 +217,8 @@ impl<'r, 's> FileLoader<'r, 's> {
 
         let recovered = RecoveredToml::new(&text);
         for fault in recovered.faults {
-            if let Some(secret) = possible_secret(&text, fault.at.start) {
-                r.texts.mark_secret(Span::new(file, secret));
+            if let Some(value) = value_on_line(&text, fault.at.start) {
+                r.texts.mark_secret(Span::new(file, value));
             }
 
             let code = if fault.duplicate {
@@ -228,18 +228,10 @@ impl<'r, 's> FileLoader<'r, 's> {
             };
 
             let at = Span::new(file, fault.at.clone());
-            let problem = match possible_secret(&text, fault.at.start)
-                .filter(|secret| secret.start < fault.at.end)
-            {
-                Some(_) => r
-                    .problems
-                    .error(code, at, "invalid TOML syntax in a secret value"),
-                None => r
-                    .problems
-                    .error(code, at, fault.message)
-                    .help_if(fault.help),
-            };
-
+            let problem = r
+                .problems
+                .error(code, at, fault.message)
+                .help_if(fault.help);
             if let Some(first) = fault.first_occurrence {
                 problem.also(Span::new(file, first));
             }
@@ -282,23 +274,9 @@ fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
     value.span().end.max(inner.unwrap_or(0))
 }
 
-/// Returns the range of a possible secret on a line that cannot be parsed: everything after a key
-/// that usually has a secret value.
-fn possible_secret(text: &str, at: usize) -> Option<Range<usize>> {
-    const KEYS: [&str; 7] = [
-        "token",
-        "authorization",
-        "cookie",
-        "api-key",
-        "password",
-        "secret",
-        "default",
-    ];
-
+/// Returns the range of the value on a line that cannot be parsed. It may be a secret.
+fn value_on_line(text: &str, at: usize) -> Option<Range<usize>> {
     let begin = text[..at].rfind('\n').map_or(0, |at| at + 1);
     let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
-    let line = text[begin..end].to_ascii_lowercase();
-    let key = KEYS.iter().filter_map(|key| line.find(key)).min()?;
-    let equals = line[key..].find('=')?;
-    Some(begin + key + equals + 1..end)
+    Some(begin + text[begin..end].find('=')? + 1..end)
 }

@@ -2,7 +2,7 @@
 //!
 //! A percent sign without two hexadecimal digits stands for itself, except in [`decode_strictly`].
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode};
 use std::borrow::Cow;
 
 /// Decodes every escape once. Allocates only if there is one.
@@ -36,13 +36,17 @@ pub fn decode_form(text: &str) -> impl Iterator<Item = u8> {
 
 /// Escapes all but letters, digits and `-._~`.
 pub fn encode(text: &str) -> String {
+    encode_bytes(text.as_bytes())
+}
+
+pub(crate) fn encode_bytes(bytes: &[u8]) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
         .remove(b'_')
         .remove(b'~');
 
-    utf8_percent_encode(text, ESCAPED).to_string()
+    percent_encoding::percent_encode(bytes, ESCAPED).to_string()
 }
 
 /// The byte that an escape stands for, if the text after a percent sign begins with two hexadecimal

@@ -17,6 +17,25 @@ pub fn is_named<I: Iterator<Item = u8>>(sent: impl Fn() -> I, name: &str) -> boo
             .is_some_and(|name| sent().map(lower).eq(name.bytes().map(lower)))
 }
 
+/// Returns the name under which PHP reads a query parameter: without the spaces before it, up to a
+/// zero byte, and with `_` for each dot and space before a bracket.
+pub fn php_name(name: &[u8]) -> Vec<u8> {
+    let bytes = name.iter().copied().skip_while(|byte| *byte == b' ');
+    let mut name: Vec<u8> = bytes.take_while(|byte| *byte != 0).collect();
+
+    // A bracket that is not closed opens no list.
+    let is_list = name.contains(&b']');
+    for byte in name
+        .iter_mut()
+        .take_while(|byte| !is_list || **byte != b'[')
+    {
+        if matches!(byte, b'.' | b' ' | b'[') {
+            *byte = b'_';
+        }
+    }
+    name
+}
+
 /// The name of a header, cookie or query parameter whose value is read as the caller has sent it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SentValue {

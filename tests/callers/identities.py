@@ -2,7 +2,7 @@
 
     identities.py SHOAL SEED
 
-The seed chooses the callers, their order, and `clients` of each provider. Callers have few names and tenants, so that many of them
+The seed chooses the callers, their order, the names of some headers, and `clients` of each provider. Callers have few names and tenants, so that many of them
 are nearly the same.
 """
 
@@ -144,8 +144,17 @@ def lookups():
     return text
 
 
-def routes():
-    text = ""
+def draw_header(chance):
+    """Most names have a word by which somebody might take the header for a credential, a tenant or neither."""
+    words = ["merchant", "access", "code", "retry", "session", "trace", "name", "user", "org", "date", "key", "id"]
+    invented = "".join(chance.choices("abcdefghijklmnopqrstuvwxyz", k=5))
+    return "-".join(["x", *chance.sample([invented, *chance.sample(words, 2)], 3)])
+
+
+def routes(headers):
+    text = '[[route]]\nmatch = "/open/cached"\nauth = "none"\nservice = "app"\ncache = true\nrequest.path = "/app"\n'
+    text += '[[route]]\nmatch = "/open/queued"\nauth = "none"\nrequest.path = "/app"\n'
+    text += f'enqueue = {{ queue = "orders", id = "header:x-event", headers = {json.dumps(headers)} }}\n'
     for kind in KINDS:
         for way in ways_of(kind):
             service = f'service = "{"exchanging" if way == "exchange" else "app"}"'
@@ -330,6 +339,16 @@ class Check:
 
         until("all messages arrive", lambda: len(self.mocks.received) == before + stored)
 
+    def any_header_keeps_anonymous_callers_apart(self, names):
+        for name in names:
+            for value, is_known in [("a", False), ("b", False), ("a", True)]:
+                is_hit = "hit" in self.send({name: value}, f"/open/cached?{name}").headers["cache-status"]
+                self.expect(is_hit == is_known, f"cache: {name}: {value} is a hit: {is_hit}")
+
+                answer = self.send({name: value, "x-event": name}, "/open/queued", "POST")
+                is_replayed = "idempotent-replayed" in answer.headers
+                self.expect(answer.status == 202 and is_replayed == is_known, f"queue: {name}: {value} is a duplicate: {is_replayed}")
+
     def refused(self, among=None):
         return [caller for caller in among or self.callers if self.direct(caller).status != 200]
 
@@ -380,13 +399,15 @@ def main(shoal, seed):
         ports = {name: free_port() for name in ("admin", "plain", "secure")}
         clients = {kind: chance.choice(["records", "separate"]) for kind in ("opaque", "login", "certificate")}
 
+        headers = [draw_header(chance) for _ in range(8)]
+
         hashed = "{SHA}" + base64.b64encode(hashlib.sha1(b"secret").digest()).decode()
         (folder / "users").write_text("".join(f"{name}:{hashed}\n" for name in NAMES))
         (folder / "host.json").write_text('{"tenant": {{ host }}}')
         (folder / "header.json").write_text('{"tenant": {{ headers["x-mandant"] }}}')
         (folder / "ca.pem").write_text(authority.pem)
         (folder / "token").write_text(ADMIN_TOKEN)
-        (folder / "shoal.toml").write_text(FILE.format(url=mocks.url, own=own, clients=clients, **ports) + lookups() + routes())
+        (folder / "shoal.toml").write_text(FILE.format(url=mocks.url, own=own, clients=clients, **ports) + lookups() + routes(headers))
 
         with serving([shoal, "run", "-c", "shoal.toml"], folder, ports["plain"]) as is_up:
             assert is_up, (folder / "servers.log").read_text()
@@ -399,6 +420,7 @@ def main(shoal, seed):
             check.different_tenants_have_different_headers()
             check.each_message_arrives_once()
             check.tenants_with_one_credential_lose_no_message()
+            check.any_header_keeps_anonymous_callers_apart(headers)
             check.a_ban_reaches_its_caller()
             check.forgetting_reaches_its_caller()
             check.a_logout_reaches_its_caller()

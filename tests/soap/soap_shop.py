@@ -1,6 +1,6 @@
-"""A shop that speaks SOAP 1.1 at `/`, with spyne, and JSON at `/orders`.
+"""A shop that speaks SOAP at `/`, with spyne, and JSON at `/orders`.
 
-    soap_shop.py PORT
+    soap_shop.py PORT VERSION
 
 In both, the name of the customer chooses the response.
 """
@@ -19,7 +19,7 @@ from spyne import (
     Unicode,
     rpc,
 )
-from spyne.protocol.soap import Soap11
+from spyne.protocol.soap import Soap11, Soap12
 from spyne.server.wsgi import WsgiApplication
 
 COUNTS = {"none": 0, "one": 1, "several": 3}
@@ -62,9 +62,11 @@ def place_order(environment, respond):
     return [json.dumps(answer).encode()]
 
 
-def main(port):
+def main(port, version):
+    protocol = {"1.1": Soap11, "1.2": Soap12}[version]
+
     # The validator refuses an envelope that does not match the schema.
-    soap = WsgiApplication(Application([Shop], "shop", in_protocol=Soap11(validator="lxml"), out_protocol=Soap11()))
+    soap = WsgiApplication(Application([Shop], "shop", in_protocol=protocol(validator="lxml"), out_protocol=protocol()))
 
     def shop(environment, respond):
         return (place_order if environment["PATH_INFO"] == "/orders" else soap)(environment, respond)

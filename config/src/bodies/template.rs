@@ -1,18 +1,21 @@
 //! Templates that render a request or response body. `escape` escapes the inserted values,
-//! `mistakes` finds errors that would make every rendering fail, and `nesting` protects the stack.
+//! `mistakes` finds errors that would make every rendering fail, `nesting` protects the stack, and
+//! `conversions` and `strictness` keep values from being misread.
 
+mod conversions;
 mod escape;
 mod mistakes;
 mod nesting;
+mod strictness;
+#[cfg(test)]
+mod tests;
 
 pub use escape::JsonNumberText;
 
-use super::hash;
+use super::{Charset, hash};
 use crate::{PathPattern, percent, problem::FileMistake};
 use http::{HeaderValue, StatusCode};
-use minijinja::{
-    AutoEscape, Environment, ErrorKind, State, UndefinedBehavior, Value, filters, value::Kwargs,
-};
+use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, Value};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -48,6 +51,9 @@ pub struct BodyTemplate {
     pub file: Arc<str>,
     pub content_type: HeaderValue,
     pub format: BodyFormat,
+    pub charset: Charset,
+    /// Whether it writes XML. HTML has the same format, because it is escaped alike.
+    pub is_xml: bool,
     source: Arc<str>,
     variables: BTreeSet<String>,
     /// The lookups that the template names, as in `lookup.account`.
@@ -72,7 +78,7 @@ pub enum TemplateFailure {
         what: String,
         place: String,
     },
-    /// A string has a character that XML cannot carry.
+    /// A string has a character that the body's format or encoding cannot carry.
     Character,
     /// The rendered body is not valid in the template's format.
     Malformed,
@@ -106,7 +112,7 @@ impl BodyFormat {
 }
 
 /// Reads `["NAME"]` or `.NAME` at the start of a text.
-fn header_at_start(text: &str) -> Option<&str> {
+fn member_at_start(text: &str) -> Option<&str> {
     if let Some(rest) = text.strip_prefix('.') {
         return rest
             .split(|c: char| !c.is_alphanumeric() && c != '_')
@@ -142,16 +148,25 @@ impl BodyTemplate {
         let mut found = mistakes::unknown_names(&source, &names, &environment, path, role);
         found.extend(mistakes::unknown_filters(&source, &environment));
         found.extend(mistakes::methods_and_header_names(&source));
+
+        let label = content_type.to_str().unwrap_or_default();
+        let is_xml =
+            BodyFormat::of_media_type(&BodyFormat::media_type(label)) == Some(BodyFormat::Xml);
         if format == BodyFormat::Json {
             found.extend(mistakes::malformed_json(&source));
+        } else if is_xml {
+            found.extend(mistakes::malformed_xml(&source));
         }
 
-        if !found.is_empty() {
+        let charset = mistakes::charset(&source, label, format);
+        let charset = charset.map_err(|mistake| found.push(mistake));
+        let (Ok(charset), true) = (charset, found.is_empty()) else {
             return Err(found);
-        }
+        };
 
         environment.add_filter(nesting::STORED, nesting::stored);
-        let guarded = nesting::with_stored_values(&source);
+        strictness::add_functions(&mut environment);
+        let guarded = strictness::rewritten(&nesting::with_stored_values(&source));
         if guarded != *source {
             let added = environment.add_template_owned(NAME, guarded);
             added.map_err(|error| vec![mistakes::of_syntax(&error, &source)])?;
@@ -174,6 +189,8 @@ impl BodyTemplate {
             file,
             content_type,
             format,
+            charset,
+            is_xml,
             source,
             variables,
             environment,
@@ -185,16 +202,16 @@ impl BodyTemplate {
         self.variables.iter().map(|name| &**name)
     }
 
-    /// Returns the headers that the template reads, as in `headers["x-tenant"]` or `headers.host`.
-    /// `None` stands for a use of `headers` that may read any of them.
-    pub fn read_headers(&self) -> Vec<Option<&str>> {
-        if !self.variables.contains("headers") {
-            return Vec::new();
+    /// Returns the members of a variable that the template reads, as in `headers["x-tenant"]` or
+    /// `claim.sub`. `None` if it may read any of them.
+    pub fn read_members(&self, variable: &str) -> Option<Vec<&str>> {
+        if !self.variables.contains(variable) {
+            return Some(Vec::new());
         }
 
-        let uses = self.source.split("headers").skip(1);
+        let uses = self.source.split(variable).skip(1);
         uses.filter(|rest| !rest.starts_with(['"', '>']))
-            .map(header_at_start)
+            .map(member_at_start)
             .collect()
     }
 
@@ -245,8 +262,15 @@ impl BodyTemplate {
         };
         let (marked, status) = rendered.map_err(|error| self.failure(&error, template.source()))?;
 
+        // A line that writes nothing still has its line break, and nothing may precede a declaration.
+        let marked = if self.is_xml {
+            marked.trim_start()
+        } else {
+            &marked
+        };
+
         Ok(RenderedBody {
-            text: escape::resolve(&marked, self.format)?,
+            text: escape::resolve(marked, self.format, self.charset)?,
             status: status.as_ref().map(status_with_body).transpose()?,
         })
     }
@@ -257,14 +281,18 @@ impl BodyTemplate {
         }
 
         // The library's own detail may quote a value.
-        let expression = error
-            .range()
-            .and_then(|range| source.get(range))
-            .filter(|text| !text.contains(nesting::STORED))
+        let failed = error.range().and_then(|range| source.get(range));
+        let has = |filter| failed.is_some_and(|text| text.contains(filter));
+        let expression = failed
+            .filter(|_| ![nesting::STORED, strictness::COMPARED].into_iter().any(has))
             .unwrap_or("a value")
             .trim_start_matches('.');
         let what = match error.kind() {
+            _ if has(strictness::PRESENT) => "the list of a loop is missing".into(),
             ErrorKind::UndefinedError => format!("`{expression}` is missing"),
+            _ if has(strictness::COMPARED) => {
+                "a string is compared with a number or a boolean".into()
+            }
             _ => format!("invalid value for `{expression}`"),
         };
 
@@ -294,30 +322,7 @@ fn environment(format: BodyFormat) -> Environment<'static> {
     environment.remove_filter("safe");
     environment.remove_global("debug");
 
-    // These would make 0 of a missing value.
-    environment.add_filter(
-        "int",
-        |state: &State<'_, '_>,
-         value: &Value,
-         default: Option<Value>,
-         base: Option<u32>,
-         named: Kwargs| {
-            filters::int(
-                state,
-                present(value, &default, &named)?,
-                default,
-                base,
-                named,
-            )
-        },
-    );
-
-    environment.add_filter(
-        "float",
-        |state: &State<'_, '_>, value: &Value, default: Option<Value>, named: Kwargs| {
-            filters::float(state, present(value, &default, &named)?, default, named)
-        },
-    );
+    conversions::add_filters(&mut environment);
     environment.add_filter("tojson", escape::to_json);
 
     // Values are escaped in any case, and must not be escaped twice.
@@ -332,18 +337,6 @@ fn environment(format: BodyFormat) -> Environment<'static> {
     });
 
     environment
-}
-
-fn present<'v>(
-    value: &'v Value,
-    default: &Option<Value>,
-    named: &Kwargs,
-) -> Result<&'v Value, minijinja::Error> {
-    if value.is_undefined() && default.is_none() && !named.has("default") {
-        Err(ErrorKind::UndefinedError.into())
-    } else {
-        Ok(value)
-    }
 }
 
 impl PartialEq for BodyTemplate {

@@ -131,9 +131,10 @@ pub(super) fn lookup_policy(
     r: &mut ConfigReader<'_>,
 ) -> Option<Arc<CachePolicy>> {
     let table = written.0.as_ref()?;
-    if let Some(at) = span_of(&table.per).or(table.vary.0.first().map(|name| name.at)) {
-        let message = "the cache of a lookup has no `per` or `vary`: callers share a response if \
-                       the lookup sends the same request for them";
+    let header = table.vary.0.first().or(table.ignore_headers.0.first());
+    if let Some(at) = span_of(&table.per).or(header.map(|name| name.at)) {
+        let message = "the cache of a lookup has no `per`, `vary` or `ignore_headers`: callers \
+                       share a response if the lookup sends the same request for them";
         r.problems
             .error(codes::CONTRADICTION, at, message)
             .help("remove this key");
@@ -155,12 +156,14 @@ fn policy_of(
         .iter()
         .filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0)))
         .collect();
+    let ignored = table.ignore_headers.0.iter();
 
     Arc::new(CachePolicy {
         ttl: table.ttl.map(|ttl| ttl.value),
         ttl_by_status,
         per,
         vary,
+        ignore_headers: ignored.filter_map(|name| header_name(name, r)).collect(),
         tags: tags(&table.tags.0, Some(path), r),
         stale_while_revalidate: table.stale_while_revalidate.0,
         stale_if_error: table.stale_if_error.0,

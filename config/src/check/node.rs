@@ -594,6 +594,7 @@ pub(super) fn telemetry(
         headers,
         claims: values_of(&log.claims),
         redact,
+        show_query: values_of(&log.show_query),
         credential_parameters: Vec::new(),
         format: super::access_log::format(log, r),
     };

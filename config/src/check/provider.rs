@@ -488,6 +488,7 @@ fn introspection_issuer(
         } else {
             INTROSPECTION_TIMEOUT
         },
+        access_tokens_only: table.access_tokens_only.value,
     };
 
     Some((

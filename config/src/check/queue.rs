@@ -5,7 +5,7 @@ mod store;
 
 pub(super) use status_route::add_status_routes;
 
-use super::{ConfigDefinitions, limit, oauth, place, route::span_of, service};
+use super::{ConfigDefinitions, header_name, limit, oauth, place, route::span_of, service};
 use crate::{
     AuthProvider, AuthRule, Enqueue, ForwardAction, HeaderEditValue, HostPattern, KeyPart, Limit,
     LimitName, LimitScope, PathPattern, QueueConfig, QueueDelivery, QueueStore, QueueWithRoute,
@@ -266,6 +266,7 @@ pub(super) fn enqueue(
         id_in_body: None,
         status: 202,
         headers: Vec::new(),
+        ignore_headers: Vec::new(),
         is_on_request,
         status_path,
     };
@@ -296,9 +297,11 @@ fn with_options(
         None => (None, None),
     };
     let status = status(table, r);
+    let ignored = table.ignore_headers.0.iter();
 
     Enqueue {
         headers,
+        ignore_headers: ignored.filter_map(|name| header_name(name, r)).collect(),
         group: table.group.as_ref().map(|group| group.value.clone()),
         id,
         id_in_body,

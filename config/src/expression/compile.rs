@@ -119,6 +119,7 @@ impl Expression {
         Ok(Self {
             text: text.into(),
             is_masked,
+            is_optional: matches!(found, ValueType::Optional(_)),
             tree,
             reads: compiler.reads,
             patterns: compiler.patterns,
@@ -503,6 +504,9 @@ impl Compiler<'_> {
         }
 
         if !is_member && name.starts_with(['_', '!', '-', '@']) {
+            if args.iter().any(ValueType::is_open) {
+                compare_strictly(call);
+            }
             return value_type::of_operator(&name, &args)
                 .map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
         }
@@ -711,6 +715,19 @@ impl Compiler<'_> {
 
         Ok(ValueType::named("bool"))
     }
+}
+
+/// Replaces a comparison by the one that fails for a string beside a number or a boolean. All values
+/// of XML are strings, so `blocked != true` would hold for `"true"`.
+fn compare_strictly(call: &mut CallExpr) {
+    call.func_name = match &*call.func_name {
+        operators::EQUALS => library::EQUALS,
+        operators::NOT_EQUALS => library::DIFFERS,
+        // With a name on its left, it tests whether a member is present.
+        operators::IN if literal_text(&call.args[0]).is_none() => library::AMONG,
+        _ => return,
+    }
+    .into();
 }
 
 fn literal_text(node: &IdedExpr) -> Option<&str> {

@@ -202,6 +202,11 @@ impl Names<'_> {
                     call.argument_types().join(" and ")
                 )
             }
+            ExecutionError::FunctionError { function, .. } if function == library::EQUALS => {
+                "cannot compare a string with a number or a boolean; convert it with `int`, \
+                 `double` or `bool`"
+                    .into()
+            }
             ExecutionError::FunctionError { function, .. } => {
                 format!("invalid argument for `{function}`")
             }

@@ -1,12 +1,13 @@
 //! The functions available in CEL expressions: the standard ones, the string and network
-//! extensions, those of `digests`, and two internal functions whose calls only `compile` generates.
+//! extensions, those of `digests`, and internal functions whose calls only `compile` generates.
 
 use super::{HmacKey, TURNS_MAX, WORK_MAX, digests};
 use cel::{
     Context, Env, ExecutionError, RuntimeOptions,
     common::{
         types::{
-            CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, STRING_TYPE, Type,
+            CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, Kind,
+            STRING_TYPE, Type,
         },
         value::{CowVal, StaticVal, Val},
     },
@@ -25,6 +26,11 @@ use std::{
 pub(super) const MATCHES: &str = "@matches";
 /// The internal function that adds the size of a value to the [`Work`] and returns the value.
 pub(super) const COUNT: &str = "@count";
+/// The internal functions for `==`, `!=` and `in` on values whose types are not known beforehand.
+/// They fail for a string beside a number or a boolean, which CEL takes for unequal.
+pub(super) const EQUALS: &str = "@equals";
+pub(super) const DIFFERS: &str = "@differs";
+pub(super) const AMONG: &str = "@among";
 /// The generated CEL identifier of the [`Work`], which counts the cost of an evaluation.
 pub(super) const WORK: &str = "@w";
 /// The prefix of the numbered CEL identifiers that are generated for request inputs.
@@ -47,6 +53,9 @@ pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
         env.add_extension(extensions::network),
         env.add_overload(MATCHES, MATCHES, vec![STRING_TYPE, DYN_TYPE], matches),
         env.add_overload(COUNT, COUNT, vec![DYN_TYPE, DYN_TYPE], count),
+        env.add_overload(EQUALS, EQUALS, vec![DYN_TYPE, DYN_TYPE], equals),
+        env.add_overload(DIFFERS, DIFFERS, vec![DYN_TYPE, DYN_TYPE], differs),
+        env.add_overload(AMONG, AMONG, vec![DYN_TYPE, DYN_TYPE], among),
     ];
     assert!(
         added.iter().all(Result::is_ok),
@@ -131,6 +140,46 @@ fn count<'b, 'v>(mut args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execut
     may_go_on
         .then(|| args.swap_remove(0))
         .ok_or(ExecutionError::MissingArgumentOrTarget)
+}
+
+fn equals<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    Ok(CowVal::owned(CelBool::from(are_equal(
+        &*args[0], &*args[1],
+    )?)))
+}
+
+fn differs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    Ok(CowVal::owned(CelBool::from(!are_equal(
+        &*args[0], &*args[1],
+    )?)))
+}
+
+fn among<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let all = args[1].as_container();
+    let is_found = all
+        .ok_or(ExecutionError::MissingArgumentOrTarget)?
+        .contains(&*args[0])?;
+    if !is_found && let Some(list) = args[1].downcast_ref::<CelList<'_>>() {
+        // A list that names both forms, as `[1, '1']` does, has one that fits.
+        let mut compared = list.inner().iter().map(|it| are_equal(&*args[0], &**it));
+        let first = compared.next();
+        if compared.all(|it| it.is_err()) {
+            first.transpose()?;
+        }
+    }
+
+    Ok(CowVal::owned(CelBool::from(is_found)))
+}
+
+fn are_equal(one: &dyn Val, other: &dyn Val) -> Result<bool, ExecutionError> {
+    let kinds = [one, other].map(|value| value.get_type().kind());
+    let is_typed =
+        |kind: &Kind| matches!(kind, Kind::Boolean | Kind::Int | Kind::UInt | Kind::Double);
+    if kinds.contains(&Kind::String) && kinds.iter().any(is_typed) {
+        return Err(ExecutionError::function_error(EQUALS, ""));
+    }
+
+    Ok(one.equals(other))
 }
 
 static OWN_TYPE: Type = Type::new_unspecified_type("shoal");

@@ -40,6 +40,11 @@ impl ValueType {
         *self == Any || matches!(self, Other(name) if names.contains(&&**name))
     }
 
+    /// Whether the type of a value, or of the entries of a list, is known only at evaluation.
+    pub(super) fn is_open(&self) -> bool {
+        *self == Any || matches!(self, List(entry) if **entry == Any)
+    }
+
     fn fits(&self, other: &Self) -> bool {
         match (self, other) {
             (Any, _) | (_, Any) => true,

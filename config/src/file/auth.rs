@@ -116,6 +116,10 @@ section! {
         /// For `jwt` and `introspection`: claim that is compared with `audiences`. Default: `aud`.
         /// Amazon Cognito access tokens have only `client_id`.
         audience_claim: SharedStr,
+        /// For `introspection`: whether the issuer never describes a refresh token as it describes
+        /// an access token. Otherwise a token that is no JWT passes only if the answer has both
+        /// `token_type` and `aud`. Never set it for authentik or Okta.
+        access_tokens_only: bool = false,
         /// For `basic`: file with user names and password hashes, in `htpasswd` format.
         file: InputFile,
         /// For `basic`: realm in the authentication challenge, under which browsers remember the

@@ -55,6 +55,9 @@ section! {
         /// Request headers to add to the cache key, such as `x-tenant-id`. Use this if responses
         /// depend on a header that the endpoint does not list in `Vary`.
         vary: OneOrMany<SharedStr> = [],
+        /// Request headers that do not change the response, such as `x-app-version`. Any other header
+        /// that is not a standard one is in the cache key, unless the response is marked `public`.
+        ignore_headers: OneOrMany<SharedStr> = [],
         /// Tags by which cached responses can be purged, as in `["product:{id}"]`. They may contain
         /// the same placeholders as `request.set`.
         tags: OneOrMany<SharedStr> = [],

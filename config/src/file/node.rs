@@ -215,6 +215,9 @@ section! {
         headers: SpannedList<SharedStr> = [],
         /// Claims of the caller's token to include in the access log. Use dots for nested claims.
         claims: SpannedList<SharedStr> = [],
+        /// Query parameters whose values are logged, where a `format` has the query or `Referer`.
+        /// All others are masked. `"*"` shows all but those in `redact` and those of providers.
+        show_query: SpannedList<SharedStr> = [],
         /// Headers whose values are masked in the access log. The four default headers are always
         /// masked.
         redact: SpannedList<SharedStr> = ["authorization", "cookie", "set-cookie", "x-api-key"],

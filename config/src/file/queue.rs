@@ -112,6 +112,9 @@ section! {
         /// Additional request headers to store and deliver with the message, such as a webhook's
         /// signature.
         headers: OneOrMany<SharedStr> = [],
+        /// Headers that may differ between a request and its retry, such as a signature with a
+        /// time. Any other header that the service gets makes the retry a new message.
+        ignore_headers: OneOrMany<SharedStr> = [],
     }
 }
 

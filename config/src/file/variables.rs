@@ -406,7 +406,7 @@ fn read_from_environment(
         r.problems.truncate(count);
         let value = toml_value(text.trim(), schema);
         if value.as_array().is_some_and(|entries| entries.is_empty()) {
-            reject_empty_restriction(node.at, r);
+            reject_empty_list(node.at, r);
         }
         r.as_if_at(node.at, |r| {
             read(
@@ -434,55 +434,17 @@ fn read_from_environment(
     Some(())
 }
 
-/// The keys whose list restricts callers, so that fewer entries let more of them pass.
-const RESTRICTIONS: [&str; 28] = [
-    "algorithms",
-    "all",
-    "allow",
-    "any",
-    "audiences",
-    "auth",
-    "claims",
-    "deny",
-    "headers",
-    "hosts",
-    "identities",
-    "is",
-    "keep",
-    "limit",
-    "limits",
-    "listen",
-    "locked",
-    "methods",
-    "namespaces",
-    "operators",
-    "process",
-    "redact",
-    "remove",
-    "require",
-    "roles",
-    "scopes",
-    "secret_namespaces",
-    "tenants",
-];
-
-/// Reports a variable that has only separators, as `"$OFFICE,$VPN"` does if both are unset.
-fn reject_empty_restriction(at: Span, r: &mut ConfigReader<'_>) {
-    // The first key is the name of a section, such as `auth`.
-    let keys = r.current_keys().iter().skip(1);
-    if let Some(key) = keys
-        .rev()
-        .find(|key| RESTRICTIONS.contains(&key.as_str()))
-        .cloned()
-    {
-        r.problems
-            .error(
-                codes::MISSING_ENV,
-                at,
-                format!("`{key}` expands to an empty list"),
-            )
-            .help("set the variable to at least one entry; for an empty list, use [] in the file");
-    }
+/// Reports a variable that has only separators, as `"$OFFICE,$VPN"` does if both are unset. A list
+/// with fewer entries may let more callers pass.
+fn reject_empty_list(at: Span, r: &mut ConfigReader<'_>) {
+    let key = r.current_keys().last().cloned().unwrap_or_default();
+    r.problems
+        .error(
+            codes::MISSING_ENV,
+            at,
+            format!("`{key}` expands to an empty list"),
+        )
+        .help("set the variable to at least one entry; for an empty list, use [] in the file");
 }
 
 pub(super) fn report_mixed<T>(at: Span, r: &mut ConfigReader<'_>) -> Option<T> {

@@ -325,6 +325,9 @@ pub struct IntrospectionPolicy {
     pub cache: Duration,
     #[serde(serialize_with = "super::serialize_duration")]
     pub timeout: Duration,
+    /// Whether the operator has said that no other token is reported as active.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub access_tokens_only: bool,
 }
 
 impl TokenKeySource {

@@ -25,6 +25,12 @@ pub struct CachePolicy {
     /// The request headers that are part of every cache key.
     #[serde(serialize_with = "super::header_names")]
     pub vary: Vec<HeaderName>,
+    /// The request headers that do not change a response.
+    #[serde(
+        skip_serializing_if = "Vec::is_empty",
+        serialize_with = "super::header_names"
+    )]
+    pub ignore_headers: Vec<HeaderName>,
     pub tags: Vec<ValueTemplate>,
     /// How long a stale response may be served while it is revalidated. Like `stale_if_error`, it
     /// applies only if the response has no `Cache-Control` directive of that name.

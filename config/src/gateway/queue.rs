@@ -131,6 +131,9 @@ pub struct Enqueue {
     pub status: u16,
     #[serde(serialize_with = "header_names")]
     pub headers: Vec<HeaderName>,
+    /// The headers in which a duplicate may differ.
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "header_names")]
+    pub ignore_headers: Vec<HeaderName>,
     /// Whether only requests with `Prefer: respond-async` are stored in the queue.
     pub is_on_request: bool,
     /// The path prefix at which callers look up the status of their queued requests, if the route

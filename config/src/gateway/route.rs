@@ -585,7 +585,9 @@ impl RequestRewrite {
 
     /// Whether the caller's parameter of this unescaped name is removed, or replaced.
     pub fn removes_parameter(&self, name: &[u8]) -> bool {
+        let has_other_spelling = name.iter().any(|byte| b" .[\0".contains(byte));
         self.replaces_parameter(name)
+            || has_other_spelling && self.replaces_parameter(&crate::php_name(name))
             || self
                 .query_keep
                 .as_ref()

@@ -55,6 +55,9 @@ pub struct AccessLogConfig {
     /// Headers whose values are masked.
     #[serde(serialize_with = "super::header_names")]
     pub redact: Vec<HeaderName>,
+    /// The query parameters whose values are logged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub show_query: Vec<Arc<str>>,
     /// The query parameters from which authentication providers read credentials.
     #[serde(skip)]
     pub credential_parameters: Vec<Arc<str>>,

@@ -135,10 +135,8 @@ impl TomlError {
                 Some("remove or rename one of the duplicates".to_string()),
             )
         } else if word.starts_with(|c: char| c.is_alphabetic()) && !self.message.contains("key") {
-            (
-                format!("invalid value `{word}`; strings must be quoted"),
-                Some(format!("use \"{word}\"")),
-            )
+            // The value may be a secret.
+            ("invalid value; strings must be quoted".to_string(), None)
         } else if self.message.starts_with("string values must be quoted") && word.is_empty() {
             ("missing value".to_string(), None)
         } else {

@@ -9,6 +9,7 @@ pub(crate) mod coming_body;
 pub(crate) mod conditions;
 pub(crate) mod directives;
 pub(crate) mod fetches;
+pub(crate) mod header_misses;
 pub mod key;
 pub(crate) mod lent;
 pub mod outcome;

@@ -11,6 +11,7 @@ pub(crate) mod header_map;
 pub(crate) mod http2;
 pub mod incoming_body;
 pub mod json;
+pub(crate) mod known_headers;
 pub(crate) mod message_splitter;
 pub mod problem_document;
 pub mod request_target;

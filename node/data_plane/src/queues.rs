@@ -30,7 +30,7 @@ pub(crate) use commands::{LISTED_MAX, describe_dead};
 pub(crate) use files::{Progress, QueueRefusal, Stored};
 pub use jobs::JobCount;
 pub(crate) use log::{Chunk, Position};
-pub(crate) use message::{Envelope, FormerKey, Message, MessageId};
+pub(crate) use message::{Envelope, Message, MessageId};
 pub(crate) use queue::{BrokerStatus, DeliveryStatus};
 pub use queue::{Queue, QueueStatus};
 pub(crate) use request_states::RequestState;

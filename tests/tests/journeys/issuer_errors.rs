@@ -203,33 +203,29 @@ async fn the_token_endpoint_follows_the_tenant_and_no_tenant_leaves_its_segment(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refresh_token_of_an_issuer_with_signed_access_tokens_is_refused() {
-    let issuer = Issuer::start().await;
-    let provider = issuer
-        .provider("a", "audience_claim = 'client_id'")
-        .replace("'orders'", "'acme'");
-    let (node, _cluster) = node(&(provider + &route("/", "respond.body = ''"))).await;
+async fn a_token_that_may_be_a_refresh_token_passes_only_if_the_file_rules_that_out() {
+    for (setting, if_unclear) in [("", 401), ("access_tokens_only = true", 200)] {
+        let issuer = Issuer::start().await;
+        let provider = issuer
+            .provider("a", &format!("audience_claim = 'client_id'\n{setting}"))
+            .replace("'orders'", "'acme'");
+        let (node, _cluster) = node(&(provider + &route("/", "respond.body = ''"))).await;
 
-    for (token, members, status) in [
-        ("plain", json!({ "aud": null }), 200),
-        (
-            "okta",
-            json!({ "aud": null, "device_id": "q4SZ", "uid": "00uid4" }),
-            401,
-        ),
-        ("other", json!({ "aud": null, "device_id": "q4SZ" }), 200),
-        (
-            "authentik",
-            json!({ "acr": "goauthentik.io/providers/oauth2/default" }),
-            401,
-        ),
-    ] {
-        issuer.grant(token, members);
-        assert_eq!(
-            with_token(&node, "GET /", token).await.status,
-            status,
-            "{token}"
-        );
+        for (token, members, status) in [
+            ("plain", json!({}), 200),
+            ("okta", json!({ "aud": null }), if_unclear),
+            ("authentik", json!({ "token_type": null }), if_unclear),
+            (
+                "hydra",
+                json!({ "aud": null, "token_use": "access_token" }),
+                200,
+            ),
+            ("refresh", json!({ "token_use": "refresh_token" }), 401),
+        ] {
+            issuer.grant(token, members);
+            let answer = with_token(&node, "GET /", token).await;
+            assert_eq!(answer.status, status, "{token} {setting}");
+        }
     }
 }
 

@@ -29,7 +29,7 @@ async fn line(keys: &str, request: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_query_is_logged_without_the_parameters_that_providers_and_redact_name() {
-    let keys = "format = \"{query}\"\nredact = [\"pin\"]\n[auth.a]\ntype = \"api_key\"\n\
+    let keys = "format = \"{query}\"\nredact = [\"pin\"]\nshow_query = ['*']\n[auth.a]\ntype = \"api_key\"\n\
                 query = \"who\"\nmode = \"shadow\"";
     assert_eq!(
         line(keys, b"GET /a?who=1&PIN=2&q=3 HTTP/1.1\r\nhost: a\r\n\r\n").await,
@@ -40,7 +40,7 @@ async fn a_query_is_logged_without_the_parameters_that_providers_and_redact_name
 #[tokio::test]
 async fn the_combined_format_has_its_columns_whatever_the_caller_sends() {
     let line = line(
-        "format = \"combined\"",
+        "format = \"combined\"\nshow_query = ['Page']",
         b"GET /a?page=2&Access_%74oken=1 HTTP/1.1\r\nhost: a\r\nuser-agent: x\" \"y\\\t\xc3\xa4\r\n\
           referer:\r\n\r\n",
     )
@@ -178,7 +178,11 @@ async fn the_query_in_referer_is_redacted_like_that_of_the_request() {
         "",
     );
     assert_eq!(
-        line("format = '{header.referer}'", sent.as_bytes()).await,
+        line(
+            "format = '{header.referer}'\nshow_query = ['tab']",
+            sent.as_bytes()
+        )
+        .await,
         "https://a.test/page?tab=2&access_token=[redacted]"
     );
 }

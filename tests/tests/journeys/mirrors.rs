@@ -264,12 +264,11 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
     let report = report(&node, "compared", 4, is_checked).await;
     let expected = [
         ": status 200 -> 404",
-        "gone: missing",
-        "id: other type",
-        "list: other length",
-        "new: added",
-        "rest.by_user.*: other value",
-        "rest.echo.*: other value",
+        "*.*.*: other value",
+        "*: added",
+        "*: missing",
+        "*: other length",
+        "*: other type",
     ];
     assert_eq!(differences(&report, false), expected);
     assert!(!report.to_string().contains("hush"), "{report}");

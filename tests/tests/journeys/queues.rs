@@ -391,12 +391,13 @@ fn what_a_queue_cannot_do_is_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_delivered_header_may_name_a_tenant_unless_it_is_about_the_transfer() {
+async fn any_delivered_header_may_name_a_tenant_unless_the_route_ignores_it() {
     let origin = scripted().await;
     let key = SigningKey::new("k");
     let issuer = Issuer::start(&[&key]).await;
     let route = format!(
-        "enqueue = {{ queue = 'q', headers = ['x-clinic', 'x-retry-count'] }}\n\
+        "enqueue = {{ queue = 'q', headers = ['x-clinic', 'x-retry-count'], \
+         ignore_headers = ['x-retry-count'] }}\n\
          [auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'",
         issuer.url()
     );

@@ -11,13 +11,24 @@ use crate::credentials::{
     identity::Identity,
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use config::{Secret, TokenIssuer, TokenPolicy, unix_seconds, unix_time};
+use config::{Secret, TokenKeySource, TokenPolicy, unix_seconds, unix_time};
 use serde_json::Value;
 use std::time::{Duration, SystemTime};
 
 /// The members in which issuers name the kind of a token: that of the RFC, of Ory Hydra and of
 /// Keycloak.
 const KIND_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
+
+/// The kinds that only an access token has, by RFC 7009, RFC 8693, RFC 9068 and Amazon Cognito.
+const ACCESS_KINDS: [&str; 4] = [
+    "access_token",
+    "urn:ietf:params:oauth:token-type:access_token",
+    "at+jwt",
+    "access",
+];
+
+/// The kinds that say only how a token is sent or written.
+const NEUTRAL_KINDS: [&str; 2] = ["bearer", "jwt"];
 
 /// Refuses what cannot be this issuer's token, so that the issuer does not see other credentials.
 pub fn check_before_asking(policy: &TokenPolicy, token: &[u8]) -> Result<(), TokenRefusal> {
@@ -68,13 +79,7 @@ pub fn identify(
         check_issuer(policy, None, &claims)?;
     }
 
-    check_kind(policy, &claims)?;
-    if issues_only_jwts(policy, &claims) && unverified_claims(token).is_none() {
-        return Err(TokenRefusal::NotBearer(
-            "the token is a refresh token (this issuer's access tokens are JWTs)",
-        ));
-    }
-
+    check_kind(policy, token, &claims)?;
     check_audience(policy, &claims)?;
     TokenLifetime::of(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
 
@@ -83,70 +88,45 @@ pub fn identify(
     Ok(identity)
 }
 
-/// Whether the answer is of authentik or Okta. They describe a refresh token as they describe an
-/// access token, and only its form tells them apart.
-fn issues_only_jwts(policy: &TokenPolicy, claims: &Claims) -> bool {
-    let issuer = match &policy.issuer {
-        TokenIssuer::Exact(issuer) => issuer,
-        TokenIssuer::Any | TokenIssuer::Entra(_) => "",
-    };
-
-    let is_authentik = issuer.contains("/application/o/")
-        || claims
-            .text("acr")
-            .is_some_and(|acr| acr.starts_with("goauthentik.io/"));
-
-    // Okta names an audience for every access token, and the device only for a refresh token.
-    let okta_marks = [
-        ".okta.com",
-        ".oktapreview.com",
-        ".okta-emea.com",
-        "/oauth2/default",
-        "/oauth2/aus",
-    ];
-    let has_okta_user = claims.text("uid").is_some_and(|id| id.starts_with("00u"));
-    let is_okta = okta_marks.iter().any(|mark| issuer.contains(mark))
-        || (has_okta_user && claims.get("device_id").is_some());
-
-    is_authentik || (is_okta && claims.get("aud").is_none())
-}
-
-/// Refresh tokens and ID tokens are active, too. Where the issuer names no kind, only `aud` tells
-/// an access token from them.
-fn check_kind(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
+/// Refresh tokens and ID tokens are active, too, and some issuers call them `Bearer` or give them an
+/// audience. A token passes only if the answer or the configuration rules that out.
+fn check_kind(policy: &TokenPolicy, token: &[u8], claims: &Claims) -> Result<(), TokenRefusal> {
     let kinds: Vec<_> = KIND_MEMBERS
         .iter()
         .filter_map(|name| claims.text(name))
         .map(|kind| kind.to_ascii_lowercase())
         .collect();
-
-    let is_access = |kind: &String| {
-        ["bearer", "access", "jwt"]
-            .iter()
-            .any(|word| kind.contains(word))
-    };
-
-    let checks_aud = !policy.audiences.is_empty()
-        && policy
-            .claims
-            .audience
-            .as_deref()
-            .is_none_or(|name| name == "aud");
+    let is_access = |kind: &String| ACCESS_KINDS.contains(&kind.as_str());
+    let is_other = |kind: &String| !is_access(kind) && !NEUTRAL_KINDS.contains(&kind.as_str());
 
     if claims.get("cnf").is_some() {
-        Err(TokenRefusal::NotBearer(
+        return Err(TokenRefusal::NotBearer(
             "tokens bound to a key or certificate (`cnf`) are not supported",
-        ))
-    } else if !kinds.iter().all(is_access) {
-        Err(TokenRefusal::NotBearer(
+        ));
+    }
+    if kinds.iter().any(is_other) {
+        return Err(TokenRefusal::NotBearer(
             "the issuer reported that the token is not an access token",
-        ))
-    } else if kinds.is_empty() && !checks_aud {
-        Err(TokenRefusal::NotBearer(
-            "the token may be a refresh token: the issuer returned no `token_type`, and `aud` is \
-             not checked",
-        ))
+        ));
+    }
+
+    let is_jwt = unverified_claims(token).is_some();
+    let audience_claim = policy.claims.audience.as_deref();
+    let checks_aud = !policy.audiences.is_empty() && audience_claim.is_none_or(|it| it == "aud");
+    let is_shown = if kinds.is_empty() {
+        is_jwt && checks_aud
     } else {
+        is_jwt || claims.get("aud").is_some() || kinds.iter().any(is_access)
+    };
+    let is_promised =
+        matches!(&policy.keys, TokenKeySource::Introspection(it) if it.access_tokens_only);
+
+    if is_shown || is_promised {
         Ok(())
+    } else {
+        Err(TokenRefusal::NotBearer(
+            "the token may be a refresh token: the issuer's answer lacks `token_type` or `aud`, and \
+             `access_tokens_only` is not set",
+        ))
     }
 }

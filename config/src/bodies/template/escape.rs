@@ -6,7 +6,7 @@
 //! [`resolve`] then processes the whole output.
 
 use super::{BodyFormat, TemplateFailure};
-use crate::percent;
+use crate::{Charset, percent};
 use minijinja::{
     Environment, Error, ErrorKind, Output, State, UndefinedBehavior, Value,
     value::{Object, ObjectRepr, ValueKind},
@@ -168,9 +168,14 @@ fn quoted(text: &str) -> String {
 
 /// Turns a template's intermediate output, in which control characters enclose each inserted value,
 /// into the final body. Each value is escaped for its position in the body.
-pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, TemplateFailure> {
+pub(super) fn resolve(
+    marked: &str,
+    format: BodyFormat,
+    charset: Charset,
+) -> Result<String, TemplateFailure> {
     let mut writer = BodyWriter {
         format,
+        charset,
         out: String::with_capacity(marked.len()),
         is_quoted: false,
         is_escaped: false,
@@ -189,6 +194,7 @@ pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, Templa
 
 struct BodyWriter {
     format: BodyFormat,
+    charset: Charset,
     out: String,
     /// Whether the template's literal output is inside a JSON string or a CDATA section.
     is_quoted: bool,
@@ -227,6 +233,12 @@ impl BodyWriter {
 
     fn value(&mut self, marked: &str) -> Result<(), TemplateFailure> {
         let json = marked.strip_prefix(VERBATIM).unwrap_or(marked);
+        let charset = self.charset;
+        let needs_all = self.format != BodyFormat::Xml && charset != Charset::UTF_8;
+        if needs_all && !json.chars().all(|sign| charset.has(sign)) {
+            return Err(TemplateFailure::Character);
+        }
+
         if self.format == BodyFormat::Json && !self.is_quoted {
             self.out.push_str(json);
             return Ok(());
@@ -247,11 +259,14 @@ impl BodyWriter {
                 self.out.push_str(&string[1..string.len() - 1]);
             }
             BodyFormat::Text => self.out.push_str(&text),
-            BodyFormat::Form => self.out.push_str(&percent::encode(&text)),
+            BodyFormat::Form => self
+                .out
+                .push_str(&percent::encode_bytes(&charset.encode(text))),
             BodyFormat::Xml => {
                 // CDATA has no escapes, so it ends before the value.
                 self.out.push_str(if self.is_quoted { "]]>" } else { "" });
-                text.chars().try_for_each(|c| push_xml(c, &mut self.out))?;
+                text.chars()
+                    .try_for_each(|c| push_xml(c, charset, &mut self.out))?;
                 self.out
                     .push_str(if self.is_quoted { "<![CDATA[" } else { "" });
             }
@@ -261,7 +276,7 @@ impl BodyWriter {
     }
 }
 
-fn push_xml(c: char, out: &mut String) -> Result<(), TemplateFailure> {
+fn push_xml(c: char, charset: Charset, out: &mut String) -> Result<(), TemplateFailure> {
     match c {
         '<' => out.push_str("&lt;"),
         '>' => out.push_str("&gt;"),
@@ -273,7 +288,8 @@ fn push_xml(c: char, out: &mut String) -> Result<(), TemplateFailure> {
         '\n' => out.push_str("&#10;"),
         '\r' => out.push_str("&#13;"),
         '\0'..' ' | '\u{fffe}' | '\u{ffff}' => return Err(TemplateFailure::Character),
-        _ => out.push(c),
+        _ if charset.has(c) => out.push(c),
+        _ => out.push_str(&format!("&#{};", u32::from(c))),
     }
 
     Ok(())

@@ -1,8 +1,11 @@
 //! Finds errors in a body template at load time that MiniJinja would only report while rendering it
 //! for a request.
 
-use super::TemplateRole;
-use crate::{PathPattern, RequestVariable, problem::FileMistake, spelling::closest_match};
+use super::{BodyFormat, TemplateRole};
+use crate::{
+    Charset, PathPattern, RequestVariable, declared_encoding, problem::FileMistake,
+    spelling::closest_match,
+};
 use minijinja::{Environment, context};
 use regex::Regex;
 use std::{collections::BTreeSet, sync::LazyLock};
@@ -243,4 +246,78 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
         "the template does not produce valid JSON",
         "fix the JSON syntax around the inserted values",
     ))
+}
+
+/// The same for XML.
+pub(super) fn malformed_xml(source: &str) -> Option<FileMistake> {
+    // The parser recurses.
+    const TAGS_MAX: usize = 400;
+    if source.contains("{%") || source.contains("<!D") || source.matches('<').count() > TAGS_MAX {
+        return None;
+    }
+
+    let text = TAGS.replace_all(source, |found: &regex::Captures<'_>| {
+        let value = if found.get(1).is_some() { "a" } else { "" };
+        value.to_owned() + &"\n".repeat(found[0].matches('\n').count())
+    });
+    let document = text.trim_start();
+    let error = roxmltree::Document::parse(document)
+        .err()
+        .filter(|_| !document.is_empty())?;
+
+    let skipped = text[..text.len() - document.len()].matches('\n').count();
+    Some(FileMistake {
+        line: skipped + error.pos().row as usize,
+        column: 1,
+        message: format!("the template does not produce well-formed XML: {error}"),
+        help: "write one root element, close each element, and declare each prefix".into(),
+    })
+}
+
+/// Returns the encoding that a template's content type or XML declaration names, or else UTF-8.
+pub(super) fn charset(
+    source: &str,
+    content_type: &str,
+    format: BodyFormat,
+) -> Result<Charset, FileMistake> {
+    let mut parameters = content_type.split(';').filter_map(|it| it.split_once('='));
+    let parameter = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
+    let at = source.find("<?xml").filter(|_| format == BodyFormat::Xml);
+    let labels = [
+        parameter.map(|(_, label)| label.trim().trim_matches('"')),
+        at.and_then(|at| declared_encoding(&source.as_bytes()[at..])),
+    ];
+
+    let mistake = |at, message: String, help| FileMistake::at_offset(source, at, message, help);
+    let mut found = None;
+    for label in labels.into_iter().flatten() {
+        let named = Charset::named(label).filter(|it| format != BodyFormat::Form || !it.is_utf16());
+        let Some(named) = named else {
+            let message = format!("cannot write the encoding `{label}`");
+            return Err(mistake(
+                0,
+                message,
+                "use a name such as `utf-8` or `windows-1252`",
+            ));
+        };
+        if *found.get_or_insert(named) != named {
+            let message = "the declaration and `content_type` name different encodings".into();
+            return Err(mistake(
+                at.unwrap_or(0),
+                message,
+                "name the same one in both",
+            ));
+        }
+    }
+
+    let charset = found.unwrap_or(Charset::UTF_8);
+    let written = TAGS.replace_all(source, |tag: &regex::Captures<'_>| " ".repeat(tag[0].len()));
+    match written.char_indices().find(|(_, sign)| !charset.has(*sign)) {
+        Some((at, sign)) => Err(mistake(
+            at,
+            format!("the template's encoding has no `{sign}`"),
+            "use `utf-8`, or in XML a reference such as `&#8364;`",
+        )),
+        None => Ok(charset),
+    }
 }

@@ -39,7 +39,7 @@ pub(super) const STORED: &str = "_stored";
 type Tokens<'t> = [(Token<'t>, Span)];
 
 /// Ends at a syntax error, as the parser does.
-fn tokens(source: &str) -> impl Iterator<Item = (Token<'_>, Span)> {
+pub(super) fn tokens(source: &str) -> impl Iterator<Item = (Token<'_>, Span)> {
     tokenize(source, false, Default::default()).map_while(Result::ok)
 }
 

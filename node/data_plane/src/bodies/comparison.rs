@@ -1,7 +1,6 @@
 //! Finds where two responses to the same mirrored request differ. Nothing that it returns contains
 //! a value from either.
 
-pub(crate) mod names;
 pub(crate) mod tally;
 
 use super::{
@@ -156,14 +155,6 @@ impl Answer {
 }
 
 impl ReadAnswer {
-    pub(crate) fn json(&self) -> Option<&Value> {
-        if let Content::Json(value) = &self.content {
-            Some(value)
-        } else {
-            None
-        }
-    }
-
     /// Returns the differences between two responses, or `None` if they cannot be compared. Names
     /// for which `is_shown` is false become `*`.
     pub(crate) fn differences(

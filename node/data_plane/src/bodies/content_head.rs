@@ -19,6 +19,9 @@ pub(crate) const OF_ORIGINAL_BYTES: [HeaderName; 6] = [
 /// could read other names than shoal.
 const CHARSETS: [&str; 5] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "windows-1252"];
 
+/// The media type of a SOAP envelope with or without attachments.
+pub(super) const MTOM: &str = "multipart/related";
+
 #[derive(Clone, Debug)]
 pub(crate) struct ContentHead {
     /// The media type in lower case and without parameters. Empty if the head names several.
@@ -26,8 +29,8 @@ pub(crate) struct ContentHead {
     /// The body's format according to its media type.
     pub(crate) format: Option<BodyFormat>,
     pub(crate) has_usable_charset: bool,
-    /// The charset, if the body is XML and the head names one.
-    pub(super) xml_charset: Option<String>,
+    /// The charset, if the body is XML or a form and the head names one.
+    pub(super) charset: Option<String>,
     /// The boundary between the parts of a multipart form.
     pub(super) boundary: Option<String>,
     /// The content encoding. `None` if it is not known, or there are several.
@@ -82,17 +85,17 @@ impl ContentHead {
         });
 
         let boundary = super::form::parameter(content_type, "boundary").map(String::from);
-        let format = BodyFormat::of_media_type(&media_type);
-        let xml_charset = match format {
-            Some(BodyFormat::Xml) => {
-                super::form::parameter(content_type, "charset").map(String::from)
-            }
+        let parameter = |name| super::form::parameter(content_type, name);
+        let is_mtom = media_type == MTOM && parameter("type") == Some("application/xop+xml");
+        let format = BodyFormat::of_media_type(&media_type).or(is_mtom.then_some(BodyFormat::Xml));
+        let charset = match format {
+            Some(BodyFormat::Xml | BodyFormat::Form) => parameter("charset").map(String::from),
             _ => None,
         };
 
         Self {
             format,
-            xml_charset,
+            charset,
             media_type,
             has_usable_charset,
             boundary,

@@ -144,9 +144,9 @@ impl fmt::Display for BodyFault {
             Self::Template(TemplateFailure::OutOfFuel) => {
                 f.write_str("transforming the body exceeded the template's execution limit")
             }
-            Self::Template(TemplateFailure::Character) => {
-                f.write_str("a string contains a control character that is not allowed in XML")
-            }
+            Self::Template(TemplateFailure::Character) => f.write_str(
+                "a string has a control character, or one that the body's encoding lacks",
+            ),
             Self::Template(TemplateFailure::Malformed) => {
                 f.write_str("the route's template produced a malformed body")
             }

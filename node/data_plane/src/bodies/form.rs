@@ -26,11 +26,31 @@ pub(super) fn of_urlencoded(body: &[u8]) -> FormFields {
         .collect()
 }
 
-/// Parses a multipart form (RFC 7578). `None` for whatever programs could read in different ways: a
-/// boundary within a part, or a part with two names.
-pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
+/// One part of a multipart body.
+pub(super) struct Part<'b> {
+    headers: Vec<httparse::Header<'b>>,
+    pub(super) content: &'b [u8],
+}
+
+impl<'b> Part<'b> {
+    /// Returns a header's value, which is empty if there is none. `None` if there are several.
+    pub(super) fn header(&self, name: &str) -> Option<&'b str> {
+        let mut named = self
+            .headers
+            .iter()
+            .filter(|it| it.name.eq_ignore_ascii_case(name));
+        let value = named.next().map_or(&b""[..], |header| header.value);
+        str::from_utf8(value)
+            .ok()
+            .filter(|_| named.next().is_none())
+    }
+}
+
+/// Splits a multipart body (RFC 2046). `None` if it has a boundary within a part, which programs
+/// could read in different ways.
+pub(super) fn parts<'b>(body: &'b [u8], boundary: &str) -> Option<Vec<Part<'b>>> {
     let delimiter = format!("--{boundary}");
-    let mut fields = Vec::new();
+    let mut parts = Vec::new();
     let mut starts = memmem::find_iter(body, &delimiter);
     let mut at = starts.next()? + delimiter.len();
     for next in starts {
@@ -44,22 +64,23 @@ pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
             return None;
         };
 
-        let mut dispositions = headers
-            .iter()
-            .filter(|header| header.name.eq_ignore_ascii_case("content-disposition"));
-        let (Some(disposition), None) = (dispositions.next(), dispositions.next()) else {
-            return None;
-        };
-
-        let disposition = str::from_utf8(disposition.value).ok()?;
-        fields.push((
-            parameter(disposition, "name")?.to_string(),
-            String::from_utf8_lossy(&part[length..]).into_owned(),
-        ));
+        parts.push(Part {
+            headers: headers.to_vec(),
+            content: &part[length..],
+        });
         at = next + delimiter.len();
     }
 
-    body[at..].starts_with(b"--").then_some(fields)
+    body[at..].starts_with(b"--").then_some(parts)
+}
+
+/// Parses a multipart form (RFC 7578). `None` also for a part with two names.
+pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
+    let field = |part: Part<'_>| {
+        let name = parameter(part.header("content-disposition")?, "name")?;
+        Some((name.into(), String::from_utf8_lossy(part.content).into()))
+    };
+    parts(body, boundary)?.into_iter().map(field).collect()
 }
 
 /// The value of a parameter of a header, without its quotes. `None` unless it is there once, and

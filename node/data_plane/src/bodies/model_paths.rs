@@ -1,9 +1,24 @@
 //! Finds the names of models in the paths of providers' APIs.
 
 const OPENAI_METHODS: [&str; 3] = ["completions", "embeddings", "edits"];
-const BEDROCK_METHODS: [&str; 3] = ["invoke", "converse", "count-tokens"];
-/// What the names of Gemini's methods contain. Tags of models, as in `llama3:8b`, do not.
-const GEMINI_VERBS: [&str; 4] = ["generate", "embed", "predict", "tokens"];
+
+/// What follows the model in a path of Bedrock's runtime API.
+#[rustfmt::skip]
+const BEDROCK_METHODS: [&str; 6] = [
+    "invoke", "invoke-with-response-stream", "invoke-with-bidirectional-stream", "converse",
+    "converse-stream", "count-tokens",
+];
+
+/// What follows the model and a colon in a path of Gemini or Vertex AI, in lower case. Anything else
+/// there is the tag of a model, as in `llama3:8b`.
+#[rustfmt::skip]
+const GEMINI_METHODS: [&str; 22] = [
+    "generatecontent", "streamgeneratecontent", "batchgeneratecontent", "bidigeneratecontent",
+    "generateanswer", "generatemessage", "generatetext", "embedcontent", "embedtext",
+    "batchembedcontents", "batchembedtext", "asyncbatchembedcontent", "counttokens",
+    "countmessagetokens", "counttexttokens", "computetokens", "predict", "predictlongrunning",
+    "rawpredict", "streamrawpredict", "serverstreamingpredict", "fetchpredictoperation",
+];
 
 /// Returns each name that a provider may read as the model in a decoded path.
 pub(crate) fn models(path: &str) -> Vec<String> {
@@ -17,12 +32,10 @@ pub(crate) fn models(path: &str) -> Vec<String> {
         return Vec::new();
     };
 
-    let is_bedrock = BEDROCK_METHODS
-        .iter()
-        .any(|method| last.starts_with(method));
+    let is_bedrock = BEDROCK_METHODS.contains(&&*last);
     let is_gemini = last
         .rsplit_once(':')
-        .is_some_and(|(_, method)| GEMINI_VERBS.iter().any(|verb| method.contains(verb)));
+        .is_some_and(|(_, method)| GEMINI_METHODS.contains(&method));
 
     // Names of Bedrock and Gemini may contain slashes, and so reach to the last segment.
     let mut has_whole_rest = false;

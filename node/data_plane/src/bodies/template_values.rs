@@ -3,6 +3,7 @@
 use super::json_scanner::{JsonError, JsonScanner};
 use crate::protocol::request_target::unescape;
 use config::JsonNumberText;
+use encoding_rs::Encoding;
 use minijinja::Value;
 use std::collections::HashMap;
 
@@ -77,8 +78,14 @@ fn number(text: &str) -> Value {
 }
 
 /// The fields of a form or a query. A name that occurs several times or ends in `[]` is a list.
-/// `None` if a part is not UTF-8.
-pub(crate) fn of_form(text: &str) -> Option<Value> {
+/// `None` if a part is not in this encoding.
+pub(crate) fn of_form(text: &str, encoding: &'static Encoding) -> Option<Value> {
+    let decode = |part| {
+        let bytes = unescape(part);
+        let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
+        text.map(String::from)
+    };
+
     let (mut fields, mut positions) = (Vec::<(String, bool, Vec<Value>)>::new(), HashMap::new());
     for pair in text
         .trim_end_matches(['\r', '\n'])
@@ -86,10 +93,7 @@ pub(crate) fn of_form(text: &str) -> Option<Value> {
         .filter(|pair| !pair.is_empty())
     {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (name, value) = (
-            String::from_utf8(unescape(name)).ok()?,
-            String::from_utf8(unescape(value)).ok()?,
-        );
+        let (name, value) = (decode(name)?, decode(value)?);
         let bare = name.strip_suffix("[]").unwrap_or(&name);
         let position = *positions.entry(bare.to_string()).or_insert_with(|| {
             fields.push((bare.to_string(), bare != name, Vec::new()));

@@ -4,7 +4,7 @@
 //! `request/features/bodies.rs` reads the body and runs these steps.
 
 use super::{
-    content_head::ContentHead,
+    content_head::{ContentHead, MTOM},
     fault::{BodyFault, VIOLATIONS_MAX, Violation},
     form,
     json_edit::{self, EditRules, JsonError},
@@ -12,14 +12,15 @@ use super::{
     memory::{MemoryBudget, ReservedMemory},
     path_fields::{self, PathField},
     template_values,
-    xml::BoundedXml,
+    xml::{BoundedXml, XmlError},
 };
 use crate::protocol::transcoding::FrameError;
 use bytes::Bytes;
 use config::{
-    ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode,
+    ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, Charset, LimitMode,
     MULTIPART_FORM, RenderedBody, Route, TemplateFailure, WHOLE_BODY_MAX, XmlConversion,
 };
+use encoding_rs::{Encoding, UTF_8};
 use http::{HeaderValue, StatusCode};
 use minijinja::Value;
 use std::{borrow::Cow, sync::Arc};
@@ -386,6 +387,9 @@ impl BodyWork {
                 };
 
                 worked.content_type = content_type.or(worked.content_type);
+                if matches!(step, BodyStep::Xml(_)) {
+                    self.check_converted(&mut content, &mut worked)?;
+                }
             }
         }
 
@@ -459,6 +463,24 @@ impl BodyWork {
                 Err(fault) if mode == LimitMode::Shadow => drop(worked.shadow.get_or_insert(fault)),
                 checked => checked?,
             }
+        }
+
+        Ok(())
+    }
+
+    /// Validates JSON that was XML, if the caller could have sent it as JSON. What follows cannot
+    /// tell the two apart.
+    fn check_converted(
+        &self,
+        content: &mut Content,
+        worked: &mut WorkedBody,
+    ) -> Result<(), BodyFault> {
+        if self
+            .rules
+            .checks(false)
+            .all(|(check, _)| check.schema(&content.head).is_ok())
+        {
+            self.check_all(false, content, worked)?;
         }
 
         Ok(())
@@ -584,6 +606,7 @@ impl BodyWork {
         }
 
         let size_max = (GROWTH_MAX * self.rules.size_max()).max(QUICK_SIZE_MAX);
+        let mut charset = Charset::UTF_8;
         let (text, content_type) = match step {
             BodyStep::Xml(_) if content.head.format != Some(BodyFormat::Xml) => return Ok(None),
             BodyStep::Xml(conversion) => (
@@ -627,7 +650,7 @@ impl BodyWork {
             }
             BodyStep::Template(template) => {
                 let rendered = self.render(template, fuel, content)?;
-                *status = rendered.status.or(*status);
+                (*status, charset) = (rendered.status.or(*status), template.charset);
                 (rendered.text, Some(template.content_type.clone()))
             }
         };
@@ -635,7 +658,7 @@ impl BodyWork {
         if text.len() > size_max {
             Err(BodyFault::TooLarge)
         } else {
-            Ok(Some((self.hold(text.into_bytes())?, content_type)))
+            Ok(Some((self.hold(charset.encode(text))?, content_type)))
         }
     }
 
@@ -653,11 +676,13 @@ impl BodyWork {
         };
 
         let _room = self.room_for(content, values)?;
+        let label = content.head.charset.as_deref().unwrap_or_default();
+        let encoding = Encoding::for_label(label.as_bytes()).unwrap_or(UTF_8);
         let body = match content.text() {
             Ok("") => Value::from(()),
             text if is_form => text
                 .ok()
-                .and_then(template_values::of_form)
+                .and_then(|text| template_values::of_form(text, encoding))
                 .ok_or(BodyFault::Form)?,
             text => template_values::of_json(text?)?,
         };
@@ -695,9 +720,27 @@ pub(super) fn xml_to_json(
     size_max: usize,
     memory: &MemoryBudget,
 ) -> Result<String, BodyFault> {
-    let xml = BoundedXml::new(body, head.xml_charset.as_deref()).map_err(BodyFault::Xml)?;
+    let (body, charset) = if head.media_type == MTOM {
+        only_part(body, head).ok_or(BodyFault::Xml(XmlError::Attachments))?
+    } else {
+        (body, head.charset.as_deref())
+    };
+
+    let xml = BoundedXml::new(body, charset).map_err(BodyFault::Xml)?;
     let _room = reserve_for_values(xml.nodes, body.len(), memory)?;
     xml.to_json(conversion, size_max).map_err(BodyFault::Xml)
+}
+
+/// Returns the content and the charset of a multipart body that has one part.
+fn only_part<'b>(body: &'b [u8], head: &ContentHead) -> Option<(&'b [u8], Option<&'b str>)> {
+    let parts = form::parts(body, head.boundary.as_ref()?)?;
+    let [part] = &parts[..] else { return None };
+
+    let coding = part
+        .header("content-transfer-encoding")?
+        .to_ascii_lowercase();
+    let charset = form::parameter(part.header("content-type")?, "charset");
+    matches!(&*coding, "" | "binary" | "8bit" | "7bit").then_some((part.content, charset))
 }
 
 /// Renders a template with each of the budgets in turn, until one is enough.
@@ -752,9 +795,21 @@ fn render_checked(
     fuel: u64,
 ) -> Result<RenderedBody, TemplateFailure> {
     let rendered = template.render(variables, fuel)?;
-    let is_malformed = template.format == BodyFormat::Json
-        && !rendered.text.trim().is_empty()
-        && count_values(&rendered.text).is_err();
+    let text = &rendered.text;
+    let is_malformed = match template.format {
+        _ if text.trim().is_empty() => false,
+        BodyFormat::Json => count_values(text).is_err(),
+        BodyFormat::Xml if template.is_xml => {
+            let xml = BoundedXml::of_template(text).or(Err(TemplateFailure::Malformed))?;
+            // The parsed nodes take the memory that is reserved for the fuel.
+            if xml.nodes * VALUE_SIZE > fuel as usize * FUEL_SIZE {
+                return Err(TemplateFailure::OutOfFuel);
+            }
+            !xml.is_well_formed()
+        }
+        _ => false,
+    };
+
     if is_malformed {
         Err(TemplateFailure::Malformed)
     } else {

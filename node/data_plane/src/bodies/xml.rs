@@ -4,8 +4,9 @@
 //! text, because nothing in the document says which are numbers. Elements of one name become a list
 //! if there are several, or if the route names them as a list.
 
-use config::XmlConversion;
-use roxmltree::{Document, Node};
+use config::{XmlConversion, declared_encoding};
+use encoding_rs::{Encoding, UTF_8};
+use roxmltree::{Document, Node, ParsingOptions};
 use std::{borrow::Cow, collections::HashMap};
 
 /// The deepest nesting of elements. Each may become two levels of JSON.
@@ -27,8 +28,10 @@ pub enum XmlError {
     Malformed { line: u32, column: u32 },
     #[error("XML with a DTD is not supported")]
     Dtd,
-    #[error("the XML is not encoded in UTF-8, UTF-16 or ISO-8859-1")]
+    #[error("the encoding that the XML names is unknown, or does not fit its bytes")]
     Encoding,
+    #[error("an MTOM message must have exactly one part, in no transfer encoding")]
+    Attachments,
     #[error("the XML exceeds the maximum nesting depth of {DEPTH_MAX}")]
     TooDeep,
     #[error("an XML element and its ancestors have more than {ATTRIBUTES_MAX} attributes")]
@@ -47,9 +50,39 @@ pub(super) struct BoundedXml<'a> {
 }
 
 impl<'a> BoundedXml<'a> {
-    /// Checks the bounds before the document is parsed, because the parser recurses.
     pub(super) fn new(bytes: &'a [u8], charset: Option<&str>) -> Result<Self, XmlError> {
-        let text = decode(bytes, charset).ok_or(XmlError::Encoding)?;
+        Self::of_text(decode(bytes, charset).ok_or(XmlError::Encoding)?)
+    }
+
+    /// Takes what a template has written. Its DTD is the operator's, and is not read.
+    pub(super) fn of_template(text: &'a str) -> Result<Self, XmlError> {
+        let Some((_, dtd)) = text.split_once("<!DOCTYPE") else {
+            return Self::of_text(text.into());
+        };
+
+        let has_subset = dtd.split('>').next().is_some_and(|it| it.contains('['));
+        let elements = skip_past(if has_subset { skip_past(dtd, "]") } else { dtd }, ">");
+        let nodes = Self::of_text(elements.into())?.nodes;
+        Ok(Self {
+            text: text.into(),
+            nodes,
+        })
+    }
+
+    pub(super) fn is_well_formed(&self) -> bool {
+        let options = ParsingOptions {
+            allow_dtd: true,
+            ..ParsingOptions::default()
+        };
+
+        match Document::parse_with_options(&self.text, options) {
+            Err(roxmltree::Error::UnknownEntityReference(..)) => self.text.contains("<!DOCTYPE"),
+            parsed => parsed.is_ok(),
+        }
+    }
+
+    /// Checks the bounds before the document is parsed, because the parser recurses.
+    fn of_text(text: Cow<'a, str>) -> Result<Self, XmlError> {
         let mut nodes = 0;
         // For each open element, its attributes and those of its ancestors.
         let mut open: Vec<usize> = Vec::new();
@@ -98,10 +131,11 @@ impl<'a> BoundedXml<'a> {
         conversion: &XmlConversion,
         size_max: usize,
     ) -> Result<String, XmlError> {
-        let document = Document::parse(&self.text).map_err(|error| XmlError::Malformed {
-            line: error.pos().row,
-            column: error.pos().col,
-        })?;
+        let document =
+            Document::parse(self.text.trim_ascii_start()).map_err(|error| XmlError::Malformed {
+                line: error.pos().row,
+                column: error.pos().col,
+            })?;
 
         let mut writer = JsonWriter {
             json: String::new(),
@@ -156,36 +190,16 @@ impl<'t> StartTag<'t> {
 /// Decodes a document by its byte order mark, the charset of its content type or its declaration, in
 /// this order (RFC 7303), and otherwise as UTF-8.
 fn decode<'b>(bytes: &'b [u8], charset: Option<&str>) -> Option<Cow<'b, str>> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks().0.iter().copied().map(unit);
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.ok().map(Cow::Owned)
+    let named = |label: &str| Encoding::for_label(label.as_bytes());
+    let encoding = match (charset, declared_encoding(bytes)) {
+        (Some(label), _) => named(label)?,
+        // A declaration that can be read as ASCII is not in UTF-16, whatever it says.
+        (None, Some(label)) => named(label)?.output_encoding(),
+        (None, None) => UTF_8,
     };
 
-    let named = charset.or_else(|| declared_encoding(bytes));
-    let is = |names: [&str; 2]| {
-        named.is_some_and(|it| names.iter().any(|name| it.eq_ignore_ascii_case(name)))
-    };
-
-    match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => str::from_utf8(rest).ok().map(Cow::Borrowed),
-        _ if named.is_none() || is(["utf-8", "utf8"]) || bytes.is_ascii() => {
-            str::from_utf8(bytes.trim_ascii_start())
-                .ok()
-                .map(Cow::Borrowed)
-        }
-        _ if is(["iso-8859-1", "latin1"]) => Some(bytes.iter().copied().map(char::from).collect()),
-        _ => None,
-    }
-}
-
-fn declared_encoding(bytes: &[u8]) -> Option<&str> {
-    let rest = bytes.trim_ascii_start().strip_prefix(b"<?xml")?;
-    let declaration = str::from_utf8(rest.split(|byte| *byte == b'>').next()?).ok()?;
-    let (_, value) = declaration.split_once("encoding")?;
-    value.split(['"', '\'']).nth(1)
+    let (text, _, has_errors) = encoding.decode(bytes);
+    (!has_errors).then_some(text)
 }
 
 struct JsonWriter<'c> {
@@ -397,7 +411,12 @@ mod tests {
             Some("Ã©")
         );
         assert_eq!(converted(b"<a>\xe9</a>"), Err(XmlError::Encoding));
-        let other = "<?xml version='1.0' encoding='windows-1252'?><a>é</a>";
+        assert_eq!(decode(b"\x80", Some("ISO-8859-1")).as_deref(), Some("€"));
+        assert_eq!(
+            decode(b"\x93\x8c", Some("Shift_JIS")).as_deref(),
+            Some("東")
+        );
+        let other = "<?xml version='1.0' encoding='EBCDIC'?><a>é</a>";
         assert_eq!(converted(other), Err(XmlError::Encoding));
     }
 

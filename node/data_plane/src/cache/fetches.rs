@@ -1,6 +1,7 @@
 //! Collapses cache misses: one request fetches a response while others with the same cache key
 //! wait. Also remembers for which keys waiting is of no use.
 
+use super::vary::UNKNOWN_HEADERS;
 use super::{
     coming_body::ComingBody,
     key::CacheKey,
@@ -12,6 +13,7 @@ use cluster::lock;
 use quick_cache::UnitWeighter;
 use std::{
     collections::BTreeMap,
+    num::NonZeroU64,
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
@@ -30,6 +32,8 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 pub(crate) struct FetchKey {
     pub(crate) key: CacheKey,
     pub(crate) needs_public: bool,
+    /// A hash of the request's headers whose meaning is not known. `None` if it has none.
+    pub(crate) unknown_headers: Option<NonZeroU64>,
 }
 
 /// Why the upstream fetch for a cache miss has produced no response that the waiting requests can
@@ -98,6 +102,13 @@ pub(crate) struct FetchLead {
 pub(crate) struct AwaitedFetch(watch::Receiver<FetchProgress>);
 
 impl FetchKey {
+    /// Whether the request may get a response that is stored under its key.
+    pub(crate) fn may_use(self, response: &StoredResponse) -> bool {
+        let is_for_these_headers =
+            || self.unknown_headers.is_none() || response.vary.contains(&UNKNOWN_HEADERS);
+        response.freshness.is_public || !self.needs_public && is_for_these_headers()
+    }
+
     pub(crate) fn number(self) -> CacheKey {
         self.key ^ CacheKey::from(self.needs_public)
     }

@@ -123,7 +123,7 @@ impl SharedItem {
     /// must not be later than the beginning of the item's fetch from the endpoint.
     pub(crate) fn decode(bytes: Bytes, began: Instant, cache: &ResponseCache) -> Option<Self> {
         let message = SharedResponse::decode(bytes).ok()?;
-        if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {
+        if message.vary.len() > vary::NAMES_MAX + 1 || message.tags.len() > TAGS_MAX {
             return None;
         }
 

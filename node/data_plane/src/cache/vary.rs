@@ -1,11 +1,18 @@
 //! Implements `Vary`: finds the request headers on which a URL's responses depend, and selects a
 //! request's variant (RFC 9111, section 4.1).
 
-use super::key::{CacheKey, KeyWriter};
+use super::{
+    fetches::FetchKey,
+    key::{CacheKey, KeyWriter},
+};
 use http::{HeaderMap, HeaderName, header};
 use smallvec::SmallVec;
 
 pub(super) const NAMES_MAX: usize = 32;
+
+/// Among the names by which a response varies, this one stands for all request headers whose meaning
+/// is not known.
+pub(crate) static UNKNOWN_HEADERS: HeaderName = HeaderName::from_static("x-shoal-unknown-headers");
 
 /// Returns the sorted names of the headers that a response varies by. `None` for `Vary: *` or too
 /// many names.
@@ -44,15 +51,15 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
 /// in `names`.
 pub(crate) fn variant(
     mut writer: KeyWriter,
-    key: CacheKey,
+    url: FetchKey,
     names: &[HeaderName],
     request: &HeaderMap,
 ) -> CacheKey {
     if names.is_empty() {
-        return key;
+        return url.key;
     }
 
-    writer.add(key.to_le_bytes());
+    writer.add(url.key.to_le_bytes());
     for name in names {
         let lines = request
             .get_all(name)
@@ -60,7 +67,9 @@ pub(crate) fn variant(
             .map(|line| line.as_bytes());
         writer.add(name);
 
-        if *name == header::ACCEPT_ENCODING || *name == header::ACCEPT_LANGUAGE {
+        if *name == UNKNOWN_HEADERS {
+            writer.add_list(url.unknown_headers.map(|hash| hash.get().to_le_bytes()));
+        } else if *name == header::ACCEPT_ENCODING || *name == header::ACCEPT_LANGUAGE {
             let entries = lines.flat_map(|line| line.split(|byte| *byte == b','));
             let normal = |entry: &[u8]| {
                 entry
@@ -113,6 +122,12 @@ mod tests {
     use super::*;
     use crate::cache::directives::tests::headers;
 
+    const URL: FetchKey = FetchKey {
+        key: 1,
+        needs_public: false,
+        unknown_headers: None,
+    };
+
     #[test]
     fn requests_share_a_variant_only_if_their_headers_mean_the_same() {
         for (response, first, second, is_shared) in [
@@ -144,7 +159,7 @@ mod tests {
         ] {
             let names = names(&headers(response)).expect("names");
             let [a, b] = [first, second]
-                .map(|lines| variant(KeyWriter::without_secret(), 1, &names, &headers(lines)));
+                .map(|lines| variant(KeyWriter::without_secret(), URL, &names, &headers(lines)));
             assert_eq!(a == b, is_shared, "{response}: {first} and {second}");
         }
     }

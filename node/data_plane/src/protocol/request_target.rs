@@ -26,7 +26,7 @@ pub use query::{
     RawTarget, edit_query, escape_query, filter_query, mask_parameters, query_values,
     with_raw_query,
 };
-pub(crate) use query::{push_encoded, unescape};
+pub(crate) use query::{has_other_spelling, push_encoded, unescape};
 pub(crate) use readings::{PathReadings, StableStart, merge_slashes, normalise_leniently};
 
 use self::path_normaliser::{DotSegments, RepeatedSlashes, normalise_path, scan_normal};

@@ -9,7 +9,7 @@ mod commands;
 use super::{
     books::{self, BooksFile},
     log::{AppendError, Chunk, Loss, MessageLog, Position},
-    message::{Envelope, FormerKey, Message, MessageId},
+    message::{Envelope, Message, MessageId},
     moves::Moves,
     recent_ids::RecentIds,
     request_states::StateRecord,
@@ -97,7 +97,6 @@ pub struct QueueFiles {
 /// A message that is to be stored.
 pub(super) struct NewMessage {
     pub(super) envelope: Envelope,
-    pub(super) former: Option<FormerKey>,
     pub(super) encoded: Vec<u8>,
 }
 
@@ -311,19 +310,9 @@ impl QueueFiles {
             fingerprint,
             ..
         } = message.envelope;
-        let fingerprints = [
-            Some(fingerprint?),
-            message.former.map(|former| former.fingerprint),
-        ];
-
-        let mut ids = [id]
-            .into_iter()
-            .chain(message.former.and_then(|former| former.id_without_tenant))
-            .chain(message.former.map(|former| former.id));
-        let (id, earlier) = ids.find_map(|id| Some((id, self.recent.find(id, stored)?)))?;
+        let (fingerprint, earlier) = (fingerprint?, self.recent.find(id, stored)?);
         Some(
-            fingerprints
-                .contains(&Some(earlier))
+            (fingerprint == earlier)
                 .then_some(Stored::Earlier(id))
                 .ok_or(QueueRefusal::IdTaken),
         )

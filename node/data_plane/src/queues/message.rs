@@ -32,17 +32,6 @@ pub(crate) struct Envelope {
     pub(crate) fingerprint: Option<NonZeroU32>,
 }
 
-/// The message id and the fingerprint that an earlier release gave the same queued request. Its
-/// deduplication keys may still be on the disk or in Redis.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct FormerKey {
-    pub(crate) id: MessageId,
-    pub(crate) fingerprint: NonZeroU32,
-    /// The id of the releases between that one and this, which had today's fingerprint and did not
-    /// tell tenants apart.
-    pub(crate) id_without_tenant: Option<MessageId>,
-}
-
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Message {
     pub(crate) envelope: Envelope,

@@ -7,7 +7,7 @@ use super::{
     files::{NewMessage, QueueFiles, QueueRefusal, Stored},
     jobs::Jobs,
     log::Position,
-    message::{FormerKey, Message},
+    message::Message,
     request_states::{RequestState, RequestStates},
 };
 use crate::telemetry::{
@@ -254,12 +254,7 @@ impl Queue {
 
     /// Stores a message, and returns once it is on stable storage. `size` is the queue's size
     /// limit.
-    pub(crate) async fn store(
-        &self,
-        message: Message,
-        former: Option<FormerKey>,
-        size: u64,
-    ) -> Result<Stored, QueueRefusal> {
+    pub(crate) async fn store(&self, message: Message, size: u64) -> Result<Stored, QueueRefusal> {
         let (reply, replied) = oneshot::channel();
         let encoded = message.encode();
         if encoded.len() as u64 > size / 2 {
@@ -276,7 +271,6 @@ impl Queue {
             pending.messages.push((
                 NewMessage {
                     envelope: message.envelope,
-                    former,
                     encoded,
                 },
                 reply,

@@ -56,7 +56,6 @@ fn store(
 ) -> Vec<Result<Stored, QueueRefusal>> {
     let new = messages.into_iter().map(|message| NewMessage {
         envelope: message.envelope,
-        former: None,
         encoded: message.encode(),
     });
     (files.store(&new.collect::<Vec<_>>(), SIZE), files.settle()).0
@@ -467,37 +466,5 @@ fn delivered_messages_at_the_end_of_a_file_make_room_without_a_copy() {
             files.books.lost
         ),
         (vec![2, 12, 22], 0)
-    );
-}
-
-#[test]
-fn a_key_of_the_release_before_counts_for_the_same_request_only() {
-    let directory = tempfile::tempdir().expect("a folder");
-    let mut files = open(directory.path()).expect("it opens");
-    store(&mut files, [message(1, 0)]);
-
-    let again = |fingerprint| {
-        let former = NonZeroU32::new(fingerprint).map(|fingerprint| FormerKey {
-            id: MessageId(1),
-            fingerprint,
-            id_without_tenant: None,
-        });
-
-        NewMessage {
-            envelope: Envelope {
-                fingerprint: NonZeroU32::new(9),
-                ..message(2, 0).envelope
-            },
-            former,
-            encoded: message(2, 0).encode(),
-        }
-    };
-
-    assert_eq!(
-        files.store(&[again(7), again(8)], SIZE),
-        [
-            Ok(Stored::Earlier(MessageId(1))),
-            Err(QueueRefusal::IdTaken)
-        ]
     );
 }

@@ -145,22 +145,11 @@ fn csv_cells(row: &UsageTableRow, columns: &[TableColumn]) -> Vec<String> {
         .collect()
 }
 
-/// Escapes a name for CSV. A leading apostrophe keeps spreadsheets from reading it as a formula, a
-/// number, a date or a boolean, and distinguishes it from shoal's placeholder names. Some
-/// spreadsheets split even quoted cells at semicolons, so an apostrophe is also put after each
-/// semicolon.
+/// Escapes a name for CSV. A formula begins with neither a letter nor a digit, and nor do shoal's
+/// placeholder names, so any such name gets a leading apostrophe. Some spreadsheets split even
+/// quoted cells at semicolons, so an apostrophe is also put after each semicolon.
 fn as_text(name: String) -> String {
-    const MONTHS: [&str; 12] = [
-        "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
-    ];
-
-    let lower = name.to_lowercase();
-    let word = lower.trim_end_matches(|it: char| it.is_ascii_digit() || " -/.,".contains(it));
-    let is_date = word.len() < lower.len()
-        && word.len() <= "september".len()
-        && MONTHS.iter().any(|month| word.starts_with(month));
-    let is_plain =
-        name.starts_with(char::is_alphabetic) && !is_date && !["true", "false"].contains(&&*lower);
+    let is_plain = name.starts_with(char::is_alphanumeric);
     let name = name.replace(';', ";'");
     if is_plain { name } else { format!("'{name}") }
 }
@@ -171,13 +160,12 @@ mod tests {
 
     #[test]
     fn names_stay_text_in_a_spreadsheet() {
-        for name in ["acme", "Müller, \"Söhne\"", "a=1", "market", "orders-v2"] {
+        for name in ["acme", "Müller, \"Söhne\"", "a=1", "MARCH1", "007"] {
             assert_eq!(as_text(name.into()), name);
         }
 
         for name in [
-            "=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2",
-            "TRUE", "(others)", "'a",
+            "=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "(others)", "'a",
         ] {
             assert_eq!(as_text(name.into()), format!("'{name}"));
         }

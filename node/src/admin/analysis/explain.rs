@@ -350,6 +350,7 @@ impl ExplainContext<'_> {
                     accepted_by: trace.accepted.last().map(|(index, _)| *index),
                     request_id: &request_id,
                     endpoint: upstream.as_ref().map(|upstream| &upstream.target.authority),
+                    body: &prospect,
                 };
                 if !is_connection {
                     head = Some(head::of(admitted, target, &parsed.parts, &inputs));

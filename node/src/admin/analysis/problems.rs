@@ -5,6 +5,7 @@
 //! members.
 
 mod backups;
+mod caches;
 mod certificates;
 mod changes;
 pub(crate) mod client_trust;
@@ -109,6 +110,7 @@ pub(crate) fn check_problems(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOu
     services::report(node, &snapshot, &tallies, &mut found);
     requests::report(&tallies, now, &mut found);
     limits::report(&snapshot, now, &mut found);
+    caches::report(&snapshot, now, &mut found);
     let outcomes = outcomes::report(node, &snapshot, &mut last, &mut found);
     outcomes::report_dropped(node, &snapshot, &mut last, &mut found);
     certificates::report(node, &snapshot, &mut found);

@@ -5,6 +5,7 @@
 
 mod cell_text;
 mod client_names;
+mod columns;
 mod key_file;
 mod key_state;
 mod kong;
@@ -14,6 +15,7 @@ pub(in crate::cli) mod yaml;
 
 use self::{
     client_names::KnownClient,
+    columns::{Columns, NamedColumn},
     key_file::KeyFile,
     row::{KeyRow, RowProblem},
 };
@@ -76,6 +78,10 @@ pub(in crate::cli) struct Args {
     /// import includes them.
     #[arg(long)]
     prune: bool,
+    /// Say what a column means, as in `client=Name` or `expires=Valid through`, or skip it with
+    /// `ignore=NAME`. Can be repeated.
+    #[arg(long, value_name = "FIELD=NAME", value_parser = NamedColumn::parse)]
+    column: Vec<NamedColumn>,
     /// Show what would change without applying it.
     #[arg(long)]
     dry_run: bool,
@@ -135,7 +141,7 @@ pub(super) fn import(
         problems,
         warnings,
         cut_off,
-    } = KeyFile::read(&content, written)
+    } = KeyFile::read(&content, written, Columns(&args.column))
         .map_err(|why| refused(format!("cannot import {name}: {why}"), None))?;
     reject_problems(&name, &problems, terminal)?;
 

@@ -1,10 +1,7 @@
 //! Counts the response differences of one mirror on one node. Also decides when to repeat a request
 //! at the route's own service, to find differences that are only noise.
 
-use super::{
-    Difference,
-    names::{CommonNames, SeenNames},
-};
+use super::Difference;
 use api::mirrors::DifferenceReport;
 use config::{JsonPath, JsonStep};
 use std::{
@@ -31,9 +28,6 @@ pub(crate) struct Tally {
     /// The counts of the differences between a service's and its mirror's responses, by API
     /// operation and difference.
     rows: BTreeMap<(Arc<str>, Difference), Row>,
-    /// The JSON field names that occur in enough responses to be shown in reports; rarer ones may
-    /// be caller data. `None` where an OpenAPI document lists the fields.
-    names: Option<CommonNames>,
 }
 
 struct Row {
@@ -56,9 +50,6 @@ pub(crate) struct Compared<'a> {
     pub(crate) operation: &'a Arc<str>,
     pub(crate) client: Option<&'a Arc<str>>,
     pub(crate) differences: &'a BTreeSet<Difference>,
-    /// The hashed JSON field names in the compared responses. `None` where an OpenAPI document
-    /// lists the fields.
-    pub(crate) names: Option<SeenNames>,
     /// Whether the mirrored request may be sent to the route's own service again, to check whether
     /// a difference is noise. That holds for GET and HEAD.
     pub(crate) is_repeatable: bool,
@@ -73,15 +64,10 @@ impl Tally {
             operation,
             client,
             differences,
-            names,
             is_repeatable,
         }: Compared<'_>,
         now: Instant,
     ) -> bool {
-        if let Some(names) = names {
-            self.names.get_or_insert_default().add(names);
-        }
-
         let keys: BTreeSet<_> = differences
             .iter()
             .map(|difference| self.key(operation, difference))
@@ -144,19 +130,13 @@ impl Tally {
         }
     }
 
-    /// Returns the counted differences in the mirror's responses. Several may have the same JSON
-    /// path, because uncommon field names are hidden.
+    /// Returns the counted differences in the mirror's responses.
     pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = DifferenceReport> {
-        let shown = |step: &JsonStep| match (step, &self.names) {
-            (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,
-            _ => step.clone(),
-        };
-
         self.rows
             .iter()
             .map(move |((operation, difference), row)| DifferenceReport {
                 operation: operation.to_string(),
-                path: JsonPath(difference.path.iter().map(shown).collect()).to_string(),
+                path: JsonPath(difference.path.clone()).to_string(),
                 difference: difference.kind.text(),
                 requests: row.requests,
                 last_s: now.saturating_duration_since(row.last).as_secs(),

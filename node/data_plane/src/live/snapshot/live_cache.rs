@@ -4,6 +4,7 @@
 use super::{LiveProvider, LiveRoute, LiveService};
 use crate::{
     cache::{
+        header_misses::HeaderMisses,
         key::{CacheKey, KeyWriter},
         tags::Tag,
     },
@@ -31,6 +32,7 @@ pub struct LiveCache {
     /// under which write requests may not have purged them.
     pub since: Instant,
     pub(crate) metrics: RouteCacheMetrics,
+    pub header_misses: HeaderMisses,
     /// A value that is mixed into the route's cache keys: random while the node tries out a draft
     /// configuration that changes the route, and otherwise 0.
     pub(super) trial: AtomicU64,
@@ -76,6 +78,7 @@ impl LiveCache {
                 .filter(|cache| cache.route == route)
                 .map_or(now, |cache| cache.since),
             metrics: RouteCacheMetrics::new(metrics, live.route.id.as_str()),
+            header_misses: HeaderMisses::default(),
             trial: AtomicU64::new(0),
             route,
             services: live

@@ -55,6 +55,7 @@ impl ClusterNode {
         let key = FetchKey {
             key,
             needs_public: question.needs_public,
+            unknown_headers: None,
         };
         let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;

@@ -7,7 +7,7 @@
 mod orders;
 
 use super::{RedisStore, redis_key};
-use crate::queues::{BrokerMessage, FormerKey, Position, Queue, QueueRefusal, Stored};
+use crate::queues::{BrokerMessage, Position, Queue, QueueRefusal, Stored};
 use bytes::Bytes;
 use cluster::World;
 use redis::{Cmd, FromRedisValue, RedisResult, Script, aio::MultiplexedConnection, cmd};
@@ -20,17 +20,13 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// The Lua script that adds a message to a queue in Redis. `KEYS`: the stream, its dead letters,
-/// and the deduplication keys for the message's id and for its ids in shoal 0.2.0 and 0.5.0.
-/// `ARGV`: the queue's limit on entries, the request's fingerprint (empty for no deduplication),
-/// its fingerprint in 0.2.0, and the entry's fields.
+/// and the deduplication key for the message's id. `ARGV`: the queue's limit on entries, the
+/// request's fingerprint (empty for no deduplication), and the entry's fields.
 const ADD: &str = r"
-for i = 3, #KEYS do
-  local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[i])
-  if earlier and earlier ~= ARGV[2] and earlier ~= ARGV[3] then return 'taken' end
-  if earlier then return ({'earlier', 'former', 'without_tenant'})[i - 2] end
-end
+local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[3])
+if earlier then return earlier == ARGV[2] and 'earlier' or 'taken' end
 if redis.call('XLEN', KEYS[1]) + redis.call('XLEN', KEYS[2]) >= ARGV[1] + 0 then return 'full' end
-redis.call('XADD', KEYS[1], '*', unpack(ARGV, 4))
+redis.call('XADD', KEYS[1], '*', unpack(ARGV, 3))
 if ARGV[2] ~= '' then redis.call('SET', KEYS[3], ARGV[2], 'EX', 86400) end
 return 'stored'
 ";
@@ -180,7 +176,7 @@ impl RedisQueue<'_> {
     pub(crate) async fn add(
         &self,
         message: BrokerMessage,
-        key: Option<(NonZeroU32, FormerKey)>,
+        fingerprint: Option<NonZeroU32>,
         length: u64,
     ) -> Result<Stored, QueueRefusal> {
         if message.body.len() > BODY_MAX {
@@ -195,17 +191,11 @@ impl RedisQueue<'_> {
         let Streams { mut link, keys } = self.streams().map_err(|_| QueueRefusal::Unavailable)?;
         let mut script = SCRIPTS[0].prepare_invoke();
         let id = message.message_id();
-        let former = key.map_or(message.message_id(), |(_, former)| former.id);
-        let without_tenant = key.and_then(|(_, former)| former.id_without_tenant);
-        let without_tenant = without_tenant.unwrap_or(former);
-        let fingerprints = key
-            .map(|(own, former)| [own, former.fingerprint].map(|it| it.to_string()))
-            .unwrap_or_default();
         script
             .key(&keys)
-            .key(&[id, former, without_tenant].map(|id| format!("{}:id:{id}", keys[0])))
+            .key(format!("{}:id:{id}", keys[0]))
             .arg(length)
-            .arg(&fingerprints);
+            .arg(fingerprint.map(|it| it.to_string()).unwrap_or_default());
 
         let texts = [
             ("id", Some(&message.id)),
@@ -232,8 +222,6 @@ impl RedisQueue<'_> {
         {
             Ok("stored") => Ok(Stored::Now),
             Ok("earlier") => Ok(Stored::Earlier(id)),
-            Ok("former") => Ok(Stored::Earlier(former)),
-            Ok("without_tenant") => Ok(Stored::Earlier(without_tenant)),
             Ok("taken") => Err(QueueRefusal::IdTaken),
             Ok(_) => Err(QueueRefusal::Full),
             Err(error) => {

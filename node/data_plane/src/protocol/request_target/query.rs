@@ -102,6 +102,19 @@ pub fn query_values<'q>(query: &'q str, name: &'q str) -> impl Iterator<Item = V
         .map(|(_, value)| unescape(value))
 }
 
+/// Whether a parameter has another name than this one, and PHP would take it for this one.
+pub(crate) fn has_other_spelling(query: &str, name: &str) -> bool {
+    let as_in_php = String::from_utf8_lossy(&config::php_name(name.as_bytes())).into_owned();
+    let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
+    names.any(|written| {
+        let read = config::php_name(&unescape(written));
+        // `id[]` replaces `id`.
+        let before_brackets = read.split(|byte| *byte == b'[').next().unwrap_or_default();
+        let is_taken = |read: &[u8]| config::is_named(|| read.iter().copied(), &as_in_php);
+        !spells(written, name) && (is_taken(&read) || is_taken(before_brackets))
+    })
+}
+
 /// Decodes a value of a query or form: `+` is a space, and `%2B` a plus.
 pub(crate) fn unescape(value: &str) -> Vec<u8> {
     let mut plain = Vec::with_capacity(value.len());

@@ -8,7 +8,7 @@ use crate::{
     bodies::{fault::BodyFault, json_field},
     live::snapshot::LiveRoute,
     outbound::{added_headers::added_names, redis::RedisQueue},
-    queues::{BrokerMessage, Envelope, FormerKey, Message, MessageId, Queue, QueueRefusal, Stored},
+    queues::{BrokerMessage, Envelope, Message, MessageId, Queue, QueueRefusal, Stored},
     request::{
         environment::RequestEnvironment,
         features::{bodies, cache, queueing::X_SHOAL_MESSAGE_ID},
@@ -17,7 +17,7 @@ use crate::{
             admitted::AdmittedRequest, context::RequestContext, pending_purge::PendingPurge,
             prepared::PreparedForward, response_body::ResponseBody,
         },
-        values::credentials::{AuthoriserHeaders, ServiceHeaders},
+        values::credentials::ServiceHeaders,
     },
     telemetry::otlp::CallPurpose,
 };
@@ -46,28 +46,14 @@ pub(in crate::request) const X_SHOAL_HAS_PAGE: HeaderName =
 /// A message that is about to be stored, with what its queue needs besides.
 pub(in crate::request) struct NewMessage {
     pub(in crate::request) message: Message,
-    /// The key under which an earlier release of shoal would have stored the same request.
-    pub(in crate::request) former_key: Option<FormerKey>,
     /// The request's value for `group` of the route's `enqueue` settings.
     pub(in crate::request) group: Option<Vec<u8>>,
 }
 
-/// The names of the headers that external services have set.
-#[derive(Clone, Copy)]
-struct ChangedHeaders<'a> {
-    by_any_service: &'a [HeaderName],
-    by_authorisers: &'a [HeaderName],
-}
-
-impl<'a> ChangedHeaders<'a> {
-    fn of(parts: &'a Parts) -> Self {
-        let of_services = parts.extensions.get::<ServiceHeaders>();
-        let of_authorisers = parts.extensions.get::<AuthoriserHeaders>();
-        Self {
-            by_any_service: of_services.map_or(&[], |names| &names.0),
-            by_authorisers: of_authorisers.map_or(&[], |names| &names.0),
-        }
-    }
+/// Returns the names of the headers that external services have set.
+fn changed_headers(parts: &Parts) -> &[HeaderName] {
+    let of_services = parts.extensions.get::<ServiceHeaders>();
+    of_services.map_or(&[], |names| &names.0)
 }
 
 pub(in crate::request) async fn store(
@@ -79,7 +65,7 @@ pub(in crate::request) async fn store(
     let name = &queue_of(admitted).queue.name;
     context.begin_call(CallPurpose::Enqueue, name, &HeaderMap::new());
 
-    let changed = ChangedHeaders::of(parts);
+    let changed = changed_headers(parts);
     let stored = store_request(forward, queue_of(admitted), changed, admitted, context).await;
     let outcome = match &stored {
         Ok(_) => "stored",
@@ -115,7 +101,7 @@ fn queue_of<'a>(admitted: &AdmittedRequest<'a>) -> &'a Enqueue {
 async fn store_request(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
-    changed: ChangedHeaders<'_>,
+    changed: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
@@ -207,7 +193,7 @@ async fn write_message(
             if !queue.claim(config).await.unwrap_or(false) {
                 return Err(QueueRefusal::Unavailable);
             }
-            queue.store(new.message, new.former_key, size.0).await
+            queue.store(new.message, size.0).await
         }
         QueueStore::Amqp(_) | QueueStore::Servicebus(_) => {
             queue.send(broker_message(new, config, environment)).await
@@ -219,12 +205,10 @@ async fn write_message(
                 world: &*environment.world,
             };
 
-            // Only a message with an idempotency key has these two, by which a repeated request is
-            // recognised.
-            let key = new.message.envelope.fingerprint.zip(new.former_key);
+            let fingerprint = new.message.envelope.fingerprint;
             let message = broker_message(new, config, environment);
 
-            let stored = stream.add(message, key, length).await?;
+            let stored = stream.add(message, fingerprint, length).await?;
             queue.broker.changed.notify_one();
             Ok(stored)
         }
@@ -247,20 +231,13 @@ fn broker_message(
 async fn read_message(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
-    changed: ChangedHeaders<'_>,
+    changed: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<NewMessage, Rejection> {
     let body = read_body(forward, admitted, context).await?;
     let sent_body = forward.sent_body().unwrap_or(&body);
-    let key = message_key::of(
-        forward,
-        sent_body,
-        enqueue,
-        changed.by_authorisers,
-        admitted,
-        context,
-    );
+    let key = message_key::of(forward, sent_body, enqueue, changed, admitted, context);
 
     let route = &admitted.live_route.route;
     let identity = admitted.identity.as_deref();
@@ -307,11 +284,7 @@ async fn read_message(
         headers,
         body,
     };
-    Ok(NewMessage {
-        message,
-        former_key: key.map(|key| key.former),
-        group,
-    })
+    Ok(NewMessage { message, group })
 }
 
 async fn read_body(
@@ -351,7 +324,7 @@ fn random_id(context: &RequestContext) -> MessageId {
 fn kept_headers(
     all: &HeaderMap,
     enqueue: &Enqueue,
-    changed: ChangedHeaders<'_>,
+    changed: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> HeaderMap {
@@ -376,19 +349,14 @@ fn kept_headers(
     headers
 }
 
-fn is_kept(
-    name: &HeaderName,
-    enqueue: &Enqueue,
-    changed: ChangedHeaders<'_>,
-    live: &LiveRoute,
-) -> bool {
+fn is_kept(name: &HeaderName, enqueue: &Enqueue, changed: &[HeaderName], live: &LiveRoute) -> bool {
     let edits = &live.route.request.headers;
     let mut set_by_route = edits.set.iter().chain(&edits.add);
 
     ALWAYS_KEPT_HEADERS.split(' ').any(|kept| name == kept)
         || is_identity_header(name.as_str())
         || enqueue.headers.contains(name)
-        || changed.by_any_service.contains(name)
+        || changed.contains(name)
         || live.places.service_headers.contains(name)
         || added_names().contains(name)
         || set_by_route.any(|(set, _)| set == name)

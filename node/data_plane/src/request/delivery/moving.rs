@@ -322,11 +322,7 @@ impl RequestEnvironment {
             // request.
             message.envelope.fingerprint = None;
 
-            let new = NewMessage {
-                message,
-                former_key: None,
-                group,
-            };
+            let new = NewMessage { message, group };
             if let Err(refusal) = enqueue::store_message(new, &queue, to, self).await {
                 let queue = to.name.clone();
                 return (stored, Err(MoveError::NotTaken { id, queue, refusal }));

@@ -36,7 +36,6 @@ use crate::{
 };
 use api::mirror_report::CopyResult;
 use bytes::Bytes;
-use cluster::stable_hash;
 use config::Way;
 use http::{HeaderMap, Response, header, request::Parts};
 use std::sync::Arc;
@@ -339,10 +338,6 @@ fn copied_request(
         .identity
         .as_ref()
         .map(|identity| identity.client.name.clone());
-    let caller = match &client {
-        Some(name) => name.to_string(),
-        None => admitted.checked.origin.client_ip.to_string(),
-    };
 
     let (copy, body) = body_copy(&environment.copies.memory);
     let has_body = request.show_body_to(Box::new(copy));
@@ -363,7 +358,6 @@ fn copied_request(
         body: Bytes::new(),
         request_id: context.request_id().clone(),
         span_id: context.trace().span_id,
-        caller_and_path: stable_hash(&[caller.as_bytes(), admitted.checked.path.text.as_bytes()]),
         client,
     };
 

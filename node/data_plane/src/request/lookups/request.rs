@@ -13,11 +13,11 @@ use crate::{
         state::{
             admitted::AdmittedRequest, context::RequestContext, upstream_request::AttemptBody,
         },
-        values::{caller_values, template_context::TemplateContext},
+        values::{caller_values, credentials::ServiceHeaders, template_context::TemplateContext},
     },
 };
 use config::{
-    Expression, HeaderEditValue, Input, InputValue, PathTemplatePart, ValueTemplate,
+    Expression, HeaderEditValue, Input, InputValue, PathTemplatePart, SentValue, ValueTemplate,
     ValueTemplatePart, percent,
 };
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
@@ -50,17 +50,11 @@ impl Values<'_> {
     }
 
     fn target(&self, lookup: &LiveLookup) -> Result<PathAndQuery, Failure> {
-        let mut target = String::new();
-        for part in &lookup.config.path.0 {
-            match part {
-                PathTemplatePart::Value(value) => {
-                    let segment = caller_values::segment(&self.part(value)?, &lookup.route.route);
-                    target.push_str(&segment.ok_or_else(|| unusable(value))?);
-                }
-                PathTemplatePart::Literal(text) => target.push_str(text),
-                PathTemplatePart::Capture(_) => unreachable!("a lookup's captures are values"),
-            }
-        }
+        let mut target = path_with(lookup, |value| {
+            let segment = caller_values::segment(&self.part(value)?, &lookup.route.route);
+            segment.ok_or_else(|| unusable(value))
+        })?;
+        check_operation(lookup, &target)?;
 
         let mut separator = '?';
         let mut add = |name: &str, value: &str| {
@@ -74,9 +68,8 @@ impl Values<'_> {
         for (name, value) in &request.query_set {
             add(name, value);
         }
-        // A parameter is never left out: without `?user=`, a service may answer for all users.
         for (name, template) in &request.query_templates {
-            add(name, &self.render(template)?);
+            self.parameter(template)?.inspect(|value| add(name, value));
         }
 
         PathAndQuery::try_from(target).or(Err(Failure::Value(Rejection::UriTooLong)))
@@ -168,8 +161,48 @@ impl Values<'_> {
         inputs.any(Input::is_chosen_by_caller) && expression.lookups().all(has_result)
     }
 
-    fn render(&self, template: &ValueTemplate) -> Result<String, Failure> {
-        template.0.iter().map(|part| self.part(part)).collect()
+    /// Returns the value of a query parameter. It is left out only if its expression says so:
+    /// without `?user=`, a service may answer for all users.
+    fn parameter(&self, template: &ValueTemplate) -> Result<Option<String>, Failure> {
+        if let [part @ ValueTemplatePart::Computed(expression)] = &template.0[..] {
+            return match self.evaluate(expression, part)? {
+                Some(text) if text.is_empty() && !expression.is_optional => {
+                    Err(self.lack_of(expression, part))
+                }
+                text => Ok(text),
+            };
+        }
+
+        let parts = template.0.iter().map(|part| self.part(part));
+        parts.collect::<Result<_, _>>().map(Some)
+    }
+
+    fn evaluate(
+        &self,
+        expression: &Expression,
+        part: &ValueTemplatePart,
+    ) -> Result<Option<String>, Failure> {
+        let request = Request {
+            live: self.admitted.live_route,
+            checked: &self.admitted.checked,
+            parts: self.parts,
+            identity: self.admitted.identity.as_deref(),
+        };
+        let text = request.run(expression, self.context, Expression::required_text);
+        text.map_err(|why| self.failure_of(expression, part, why))
+    }
+
+    fn lack_of(&self, expression: &Expression, part: &ValueTemplatePart) -> Failure {
+        if self.is_up_to_caller(expression) {
+            Failure::Value(ValueRefusal::Missing(part.clone()).into())
+        } else {
+            Failure::NoValue
+        }
+    }
+
+    fn is_set_by_service(&self, header: &str) -> bool {
+        let set = self.parts.extensions.get::<ServiceHeaders>();
+        set.is_some_and(|set| set.0.iter().any(|name| name == header))
     }
 
     fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Result<Cow<'p, str>, Failure> {
@@ -200,18 +233,23 @@ impl Values<'_> {
                 text.map(Cow::Owned).or(Err(unusable(part)))
             }
             ValueTemplatePart::Computed(expression) => {
-                let request = Request {
-                    live,
-                    checked,
-                    parts: self.parts,
-                    identity,
-                };
-                let text = request.run(expression, self.context, Expression::required_text);
-                match text.map_err(|why| self.failure_of(expression, part, why))? {
-                    Some(text) if !text.is_empty() => Ok(text.into()),
-                    _ if self.is_up_to_caller(expression) => Err(missing()),
-                    _ => Err(Failure::NoValue),
-                }
+                let text = self
+                    .evaluate(expression, part)?
+                    .filter(|text| !text.is_empty());
+                text.map(Cow::Owned)
+                    .ok_or_else(|| self.lack_of(expression, part))
+            }
+            // The route's endpoint gets the authoriser's value, too.
+            ValueTemplatePart::Sent(SentValue::Header(name)) if self.is_set_by_service(name) => {
+                let mut lines = self.parts.headers.get_all(&**name).iter();
+                let line = lines
+                    .next()
+                    .filter(|it| !it.is_empty())
+                    .ok_or_else(missing)?;
+                let text = str::from_utf8(line.as_bytes())
+                    .ok()
+                    .filter(|_| lines.next().is_none());
+                text.map(Cow::Borrowed).ok_or_else(|| unusable(part))
             }
             ValueTemplatePart::Variable(variable) if !part.is_of_identity() => {
                 let template = TemplateContext {
@@ -228,6 +266,44 @@ impl Values<'_> {
             }
         }
     }
+}
+
+fn path_with(
+    lookup: &LiveLookup,
+    segment: impl Fn(&ValueTemplatePart) -> Result<String, Failure>,
+) -> Result<String, Failure> {
+    let parts = lookup.config.path.0.iter().map(|part| match part {
+        PathTemplatePart::Value(value) => segment(value).map(Cow::Owned),
+        PathTemplatePart::Literal(text) => Ok(Cow::Borrowed(&**text)),
+        PathTemplatePart::Capture(_) => unreachable!("a lookup's captures are values"),
+    });
+    parts.collect()
+}
+
+/// Refuses values that lead to another operation of the service's OpenAPI document than any other
+/// value does, as `all` in `/users/all` beside `/users/{id}`.
+fn check_operation(lookup: &LiveLookup, path: &str) -> Result<(), Failure> {
+    let first_value = lookup.config.path.0.iter().find_map(|part| match part {
+        PathTemplatePart::Value(value) => Some(value),
+        _ => None,
+    });
+    let (Some(used), Some(value)) = (&lookup.destination().service.service.openapi, first_value)
+    else {
+        return Ok(());
+    };
+
+    // The document's paths may begin below some of the lookup's segments.
+    let of_anyone = path_with(lookup, |_| Ok(caller_values::ANY_SEGMENT.into()))?;
+    let starts = of_anyone.match_indices('/').zip(path.match_indices('/'));
+    for ((at_anyone, _), (at, _)) in starts {
+        let find = |path| used.document.find_in_any_spelling(&Method::GET, path);
+        if let Some(meant) = find(&of_anyone[at_anyone..]) {
+            let is_same = find(&path[at..]) == Some(meant);
+            return is_same.then_some(()).ok_or_else(|| unusable(value));
+        }
+    }
+
+    Ok(())
 }
 
 /// Whether a service gets this text unchanged in a header. It would take `"admin "` for `"admin"`.

@@ -63,6 +63,7 @@ impl ValueRefusal {
 fn missing(value: &ValueTemplatePart) -> String {
     match value {
         ValueTemplatePart::Lookup(_) => format!("no value for {value}"),
+        ValueTemplatePart::Computed(_) => unusable(value),
         _ if value.is_of_identity() => {
             format!("this route requires a credential with exactly one value for {value}")
         }

@@ -162,6 +162,8 @@ pub(crate) async fn forward(
     }
 
     context.attempts.service = Some(service.clone());
+    context.attempts.expects_xml =
+        matches!(live.route.response.body[..], [config::BodyStep::Xml(_), ..]);
     service.budget.deposit(context.started);
     context.attempts.permit = Some(service.state.breaker().acquire_request()?);
 

@@ -6,6 +6,7 @@ pub(in crate::request) mod held_slots;
 
 use self::{failure::EndpointFault, held_slots::HeldSlots};
 use super::response_body::ResponseError;
+use crate::bodies::content_head::ContentHead;
 use crate::{
     live::snapshot::LiveService,
     outbound::{request_body::UploadStatus, upstream::Upstream},
@@ -16,6 +17,8 @@ use crate::{
     },
 };
 use actors::service::{EndpointFailure, InFlightRequest, Permit};
+use config::BodyFormat;
+use http::HeaderMap;
 use http::StatusCode;
 use std::{
     sync::{Arc, OnceLock},
@@ -39,6 +42,8 @@ pub(crate) struct Attempts {
     /// Whether the deadline is one that a gRPC caller has chosen. It may be too short for any
     /// endpoint.
     pub(crate) has_callers_deadline: bool,
+    /// Whether the route converts the responses from XML.
+    pub(crate) expects_xml: bool,
     /// Whether the last failed attempt was on a reused connection, which the endpoint has closed.
     pub(crate) has_lost_reused_connection: bool,
     /// Counts the request against the service's `max_requests`.
@@ -109,7 +114,25 @@ impl Attempts {
     }
 
     /// Records that the endpoint has sent a valid response head.
+    pub(crate) fn head_received(&mut self, status: StatusCode, headers: &HeaderMap, now: Instant) {
+        // SOAP sends every fault with 500, so any caller can provoke it.
+        let is_fault = status == StatusCode::INTERNAL_SERVER_ERROR
+            && self.expects_xml
+            && ContentHead::of(headers).format == Some(BodyFormat::Xml);
+        let counts_as = if is_fault {
+            StatusCode::BAD_REQUEST
+        } else {
+            status
+        };
+        self.record_head(status, counts_as, now);
+    }
+
+    /// The same for a response that counts by its status alone.
     pub(crate) fn response_received(&mut self, status: StatusCode, now: Instant) {
+        self.record_head(status, status, now);
+    }
+
+    fn record_head(&mut self, status: StatusCode, counts_as: StatusCode, now: Instant) {
         // A caller that receives a response may pause its upload.
         if let Some(upload) = &self.upload {
             upload.allow_pauses();
@@ -119,7 +142,7 @@ impl Attempts {
             attempt.time_to_head = Some(now.saturating_duration_since(attempt.started));
             attempt.outcome = Some(AttemptOutcome::Answered(status.as_u16()));
             if let Some(in_flight) = &attempt.in_flight {
-                in_flight.record_response(status.as_u16(), now);
+                in_flight.record_response(counts_as.as_u16(), now);
             }
         }
     }

@@ -6,9 +6,8 @@
 
 mod message_keys;
 mod passed_values;
-mod tenant_headers;
 
-pub(in crate::request) use message_keys::{MessageSender, SenderKeys};
+pub(in crate::request) use message_keys::MessageSender;
 
 use crate::{
     cache::key::KeyWriter,
@@ -18,13 +17,6 @@ use actors::credentials::identity::{Credential, Identity};
 use config::{AuthProvider, CacheSharing, LimitMode, Route};
 use smallvec::SmallVec;
 use std::sync::Arc;
-
-/// The claims in which issuers name a user in a token that has no `sub`.
-#[rustfmt::skip]
-const USER_CLAIMS: [&str; 9] = [
-    "username", "preferred_username", "email", "upn", "unique_name", "uid", "user_id", "user_name",
-    "name",
-];
 
 pub(in crate::request) struct Caller<'a> {
     /// The identity of all credentials together, as endpoints are told it.
@@ -130,14 +122,9 @@ impl<'a> Caller<'a> {
         let Credential::Token(subject) = &self.identity.credential else {
             return true;
         };
-        let client = &self.identity.client.name;
-        if !subject.is_empty() && subject != client {
-            return false;
-        }
 
-        let claims = &self.identity.claims;
-        let is_other_user = |name: &&str| claims.text(name).is_some_and(|user| *user != **client);
-        has_subject(self.identity) || !USER_CLAIMS.iter().any(is_other_user)
+        // A token without a subject may name its user in any claim.
+        has_subject(self.identity) && *subject == self.identity.client.name
     }
 
     /// The same name may be another caller at another provider, or in another tenant of an issuer.

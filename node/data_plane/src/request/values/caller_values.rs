@@ -199,14 +199,16 @@ pub(in crate::request) fn fill(
     Ok(PathTemplate(filled))
 }
 
+/// Stands for a value in a path that is never sent.
+pub(in crate::request) const ANY_SEGMENT: &str = "0";
+
 fn owners_segment(
     value: &ValueTemplatePart,
     owner: PathOwner<'_>,
     route: &Route,
 ) -> Result<PathTemplatePart, Rejection> {
     let PathOwner::Caller(identity, checked) = owner else {
-        // The path is never sent, so any valid segment will do.
-        return Ok(PathTemplatePart::Literal("0".into()));
+        return Ok(PathTemplatePart::Literal(ANY_SEGMENT.into()));
     };
 
     // Admission precedes the lookups. The path is made again once they have returned.

@@ -223,8 +223,3 @@ fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
 /// changed.
 #[derive(Clone)]
 pub(crate) struct ServiceHeaders(pub(crate) Vec<HeaderName>);
-
-/// A request extension with those of the [`ServiceHeaders`] that authorisers have changed, and that
-/// so say something about the caller. Only on a route with a queue.
-#[derive(Clone)]
-pub(crate) struct AuthoriserHeaders(pub(crate) Vec<HeaderName>);

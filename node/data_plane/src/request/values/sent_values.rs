@@ -122,7 +122,11 @@ fn read_parameter(
     checked: &CheckedRequest<'_>,
     parts: &Parts,
 ) -> (usize, Vec<u8>) {
-    let named = count_and_first(request_target::query_values(&checked.query, name));
+    let mut named = count_and_first(request_target::query_values(&checked.query, name));
+    if request_target::has_other_spelling(&checked.query, name) {
+        named.0 += 2;
+    }
+
     let Some(fields) = FieldNames::of(live, checked, &parts.method) else {
         return named;
     };

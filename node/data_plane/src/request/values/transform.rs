@@ -320,23 +320,28 @@ pub(in crate::request) fn has_no_body(status: StatusCode) -> bool {
 
 /// Builds the fixed response of a route that answers without contacting an endpoint.
 pub(crate) fn fixed_response(respond: &DirectResponse, method: &Method) -> Response<ResponseBody> {
-    let status = StatusCode::from_u16(respond.status).unwrap_or(StatusCode::OK);
-    let bodiless = has_no_body(status);
-    let body = if bodiless || *method == Method::HEAD {
-        Bytes::new()
-    } else {
-        Bytes::copy_from_slice(respond.body.as_bytes())
-    };
+    let body = Bytes::copy_from_slice(respond.body.as_bytes());
+    response_with(respond.status, &respond.content_type, body, method)
+}
+
+pub(crate) fn response_with(
+    status: u16,
+    content_type: &HeaderValue,
+    mut body: Bytes,
+    method: &Method,
+) -> Response<ResponseBody> {
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
+    let (bodiless, length) = (has_no_body(status), body.len());
+    if bodiless || *method == Method::HEAD {
+        body.clear();
+    }
 
     let mut response = Response::new(ResponseBody::whole(body));
     *response.status_mut() = status;
     if !bodiless {
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, respond.content_type.clone());
-        headers.insert(
-            header::CONTENT_LENGTH,
-            HeaderValue::from(respond.body.len()),
-        );
+        headers.insert(header::CONTENT_TYPE, content_type.clone());
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
 
     response

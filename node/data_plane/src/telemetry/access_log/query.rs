@@ -1,42 +1,33 @@
-//! Redacts query strings for the access log. The whole query is shown, except for values that may
-//! be credentials.
+//! Redacts query strings for the access log. Any parameter may be a credential, so only the values
+//! of those in `show_query` are shown.
 
 use super::line::REDACTED;
 use actors::credentials::api_keys::contains_api_key;
 use config::{AccessLogConfig, percent};
 use http::HeaderValue;
 
-/// Query parameters whose names end with one of these words are redacted: they hold credentials in
-/// OAuth, signed URLs and most APIs.
-const SECRET_ENDINGS: [&str; 6] = [
-    "token",
-    "key",
-    "secret",
-    "password",
-    "signature",
-    "credential",
-];
-/// Query parameters with exactly these names are redacted, too.
-const SECRET_NAMES: [&str; 3] = ["code", "sig", "jwt"];
-
 #[derive(Debug)]
 pub(super) struct QueryRedaction {
-    /// The names of further query parameters to redact, in lower case.
-    names: Vec<String>,
+    /// The parameters whose values are shown, in lower case. `*` stands for all.
+    shown: Vec<String>,
+    /// Those that are redacted all the same.
+    hidden: Vec<String>,
 }
 
 impl QueryRedaction {
     pub(super) fn new(log: &AccessLogConfig) -> Self {
-        let names = log
+        let hidden = log
             .redact
             .iter()
             .map(|name| name.as_str())
             .chain(log.credential_parameters.iter().map(|name| &**name));
         Self {
-            names: names
-                .chain(SECRET_NAMES)
-                .map(str::to_ascii_lowercase)
+            shown: log
+                .show_query
+                .iter()
+                .map(|it| it.to_ascii_lowercase())
                 .collect(),
+            hidden: hidden.map(str::to_ascii_lowercase).collect(),
         }
     }
 
@@ -66,7 +57,7 @@ impl QueryRedaction {
     fn is_secret(&self, name: &str) -> bool {
         let name = String::from_utf8_lossy(&percent::decode_form(name).collect::<Vec<_>>())
             .to_ascii_lowercase();
-        self.names.contains(&name) || SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
+        self.hidden.contains(&name) || !self.shown.iter().any(|it| *it == name || it == "*")
     }
 }
 

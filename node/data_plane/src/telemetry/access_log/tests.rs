@@ -115,6 +115,7 @@ fn policy() -> AccessLogPolicy {
         headers: Vec::new(),
         claims: Vec::new(),
         redact: Vec::new(),
+        show_query: Vec::new(),
         credential_parameters: Vec::new(),
         format: None,
     };

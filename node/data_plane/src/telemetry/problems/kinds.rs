@@ -190,6 +190,8 @@ kinds! {
     LimitRefusing "limit_refusing" Note 0 "limits rejecting requests" "limits";
     LimitKeysUnshared "limit_keys_unshared" Note 0
         "limits with more keys than the nodes can count together" "limits";
+    CacheDefeated "cache_defeated" Note 0
+        "routes whose cache misses because a request header keeps changing" "routes";
     QueuePaused "queue_paused" Note 0 "paused queues with messages" "queues";
     DeadLetters "dead_letters" Note 0 "queues with dead letters" "queues";
     CertificateEnding "certificate_ending" Note 0
@@ -284,7 +286,7 @@ impl ProblemKind {
             CertificateExpired | CertificateEnding | RenewalFailing => &["certificates"],
             DocumentHeld | ChangeNotServed | ReloadRefused => &["configuration"],
             ProcessorFailing | LoginFailing | LoginsRefused | RefusedBySetting => &["requests"],
-            ObjectNotServed => &["routes"],
+            ObjectNotServed | CacheDefeated => &["routes"],
             ActorDown => &["actors"],
             _ => &[],
         };

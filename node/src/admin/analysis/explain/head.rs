@@ -8,7 +8,7 @@ use data_plane::{
     live::snapshot::Snapshot,
     outbound::added_headers::AddedHeaders,
     protocol::{head_checks, request_target::RawTarget},
-    request::{AdmittedRequest, ForwardTarget, UpstreamHead},
+    request::{AdmittedRequest, BodyProspect, ForwardTarget, UpstreamHead},
     telemetry::request_id::RequestId,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
@@ -25,6 +25,7 @@ pub(super) struct HeadInputs<'a> {
     pub(super) request_id: &'a RequestId,
     /// The host and port of the endpoint that would be picked.
     pub(super) endpoint: Option<&'a HeaderValue>,
+    pub(super) body: &'a BodyProspect,
 }
 
 /// Describes the headers that the endpoint would get. `parts` is the head of the admitted request.
@@ -34,7 +35,9 @@ pub(super) fn of(
     parts: &Parts,
     inputs: &HeadInputs<'_>,
 ) -> ExplainedHead {
-    let headers = endpoint_headers(admitted, target, parts.clone(), inputs);
+    let mut headers = endpoint_headers(admitted, target, parts.clone(), inputs);
+    inputs.body.describe(&mut headers);
+
     let route = &admitted.live_route.route;
     let redacted = &inputs.snapshot.gateway.telemetry.access_log.redact;
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {

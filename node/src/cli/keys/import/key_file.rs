@@ -1,9 +1,10 @@
 //! Reads a file of API keys to import, in any of the supported formats.
 
 use super::{
+    columns::{Column, Columns},
     key_state::KeyState,
     kong,
-    row::{Cell, Column, KeyRow, RowProblem},
+    row::{Cell, KeyRow, RowProblem},
     table, yaml,
 };
 use serde_json::{Deserializer, Map, Value};
@@ -29,17 +30,21 @@ impl KeyFile {
     /// Parses a file of API keys in any supported format. `written` is the file's modification time
     /// since 1970, from which remaining lifetimes of keys count. `Err` says why no part of the file
     /// can be read.
-    pub(super) fn read(content: &[u8], written: Duration) -> Result<Self, String> {
+    pub(super) fn read(
+        content: &[u8],
+        written: Duration,
+        known: Columns<'_>,
+    ) -> Result<Self, String> {
         let text = decode(content)?.replace("\r\n", "\n").replace('\r', "\n");
         let begin = text.trim_start();
         let mut file = if begin.is_empty() {
             Self::default()
         } else if begin.starts_with(['{', '[']) {
-            read_json(begin, written)?
-        } else if yaml::is_yaml(begin) && table::find_header(&text).is_none() {
-            read_yaml(&text, written)?
+            read_json(begin, written, known)?
+        } else if yaml::is_yaml(begin) && table::find_header(&text, known).is_none() {
+            read_yaml(&text, written, known)?
         } else {
-            table::read(&text)?
+            table::read(&text, known)?
         };
 
         file.compare_rows();
@@ -112,7 +117,8 @@ impl KeyFile {
                 .all(|row| row.unclear_column == first.unclear_column)
         {
             let why = "no row contains `true`, `false` or a status such as `active` or `revoked`; \
-                       use one of these values, or rename the column if it is not the key's status";
+                       use one of these values, or pass `--column ignore=NAME` if it is not the \
+                       key's status";
             self.problems.push(RowProblem {
                 place: first.place.clone(),
                 column: first.unclear_column.clone(),
@@ -175,7 +181,7 @@ fn decode(content: &[u8]) -> Result<String, String> {
 
 /// Parses API keys from one JSON document, or from several concatenated ones, as several calls of
 /// `curl` write them.
-fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
+fn read_json(text: &str, written: Duration, known: Columns<'_>) -> Result<KeyFile, String> {
     let documents = Deserializer::from_str(text)
         .into_iter::<Value>()
         .collect::<Result<Vec<Value>, _>>();
@@ -183,11 +189,11 @@ fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
         true => "file is truncated: unexpected end of JSON".to_string(),
         false => format!("invalid JSON: {error}"),
     })?;
-    read_documents(documents, written)
+    read_documents(documents, written, known)
 }
 
-fn read_yaml(text: &str, written: Duration) -> Result<KeyFile, String> {
-    let mut file = read_documents(yaml::read(text)?, written)?;
+fn read_yaml(text: &str, written: Duration, known: Columns<'_>) -> Result<KeyFile, String> {
+    let mut file = read_documents(yaml::read(text)?, written, known)?;
 
     // YAML has no mark for its end, so only a last key that is shorter than all others shows a cut.
     let last_line = text.rsplit('\n').next().unwrap_or_default();
@@ -197,7 +203,11 @@ fn read_yaml(text: &str, written: Duration) -> Result<KeyFile, String> {
     Ok(file)
 }
 
-fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, String> {
+fn read_documents(
+    documents: Vec<Value>,
+    written: Duration,
+    known: Columns<'_>,
+) -> Result<KeyFile, String> {
     if documents.iter().any(kong::is_kong) {
         return kong::read(&documents, written);
     }
@@ -206,29 +216,30 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
     for document in documents {
         match document {
             Value::Array(list) => keys.extend(list),
-            Value::Object(mut members) => match members.remove("keys") {
-                Some(Value::Array(list)) => keys.extend(list),
-                _ => keys.push(Value::Object(members)),
-            },
+            Value::Object(mut members) => {
+                match members.remove("keys").or_else(|| members.remove("items")) {
+                    Some(Value::Array(list)) => keys.extend(list),
+                    _ => keys.push(Value::Object(members)),
+                }
+            }
             _ => return Err(EXPECTED.into()),
         }
     }
 
-    let (mut file, mut unused) = (KeyFile::default(), BTreeSet::new());
+    let objects = keys.iter().filter_map(Value::as_object);
+    let names: BTreeSet<_> = objects.flat_map(Map::keys).map(String::as_str).collect();
+    if !names.is_empty() {
+        known.check(&Vec::from_iter(names))?;
+    }
+
+    let mut file = KeyFile::default();
     for (at, key) in keys.iter().enumerate() {
         let place = format!("entry {}", at + 1);
         let Value::Object(members) = key else {
             return Err(format!("{place} is not an object; {EXPECTED}"));
         };
 
-        unused.extend(
-            members
-                .keys()
-                .filter(|name| Column::of(name).is_none())
-                .cloned(),
-        );
-
-        match cells(&place, members).and_then(|cells| KeyRow::read(place, &cells)) {
+        match cells(&place, members, known).and_then(|cells| KeyRow::read(place, &cells)) {
             // Many programs leave out a member such as `revoked` while it is false.
             Ok(row) => file.rows.push(KeyRow {
                 state: Some(row.state.unwrap_or_default()),
@@ -238,22 +249,21 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
         }
     }
 
-    file.warnings.extend(
-        unused
-            .into_iter()
-            .map(|name| format!("ignoring unknown field `{name}`{}", Column::advice(&name))),
-    );
-
     Ok(file)
 }
 
 const EXPECTED: &str = "expected a Kong or decK export, or a list of objects with `client` and \
                         either `key` or `sha256`";
 
-fn cells<'a>(place: &str, members: &'a Map<String, Value>) -> Result<Vec<Cell<'a>>, RowProblem> {
-    let known = members
+fn cells<'a>(
+    place: &str,
+    members: &'a Map<String, Value>,
+    known: Columns<'_>,
+) -> Result<Vec<Cell<'a>>, RowProblem> {
+    let read = members
         .iter()
-        .filter_map(|(name, value)| Some((Column::of(name)?, name, value)));
+        .filter_map(|(name, value)| Some((known.of(name)?, name, value)))
+        .filter(|(column, ..)| *column != Column::Ignored);
     let cell = |(column, name, value): (Column, &'a String, &Value)| {
         let text = match value {
             Value::Null => Some(String::new()),
@@ -283,7 +293,7 @@ fn cells<'a>(place: &str, members: &'a Map<String, Value>) -> Result<Vec<Cell<'a
         })
     };
 
-    known.map(cell).collect()
+    read.map(cell).collect()
 }
 
 #[cfg(test)]
@@ -293,7 +303,11 @@ mod tests {
     /// Parses a key file, and formats each row's position, client, `ref`, scopes and plan, and then
     /// the problems and why the file seems cut off.
     fn read(content: &[u8]) -> String {
-        let file = match KeyFile::read(content, Duration::from_secs(1_800_000_000)) {
+        let file = match KeyFile::read(
+            content,
+            Duration::from_secs(1_800_000_000),
+            Columns::default(),
+        ) {
             Ok(file) => file,
             Err(why) => return why,
         };
@@ -401,6 +415,12 @@ mod tests {
         };
 
         check("kkkkkkkkkkkkkkkk1,acme\n", "no header row found");
+        check("Name,Key\n", "but the file has `Name`, `Key`");
+        check("key,client,Note,gültig\n", "unknown column `gültig`");
+        check(
+            r#"[{"key":"k","client":"a","until":1}]"#,
+            "unknown column `until`",
+        );
         check(
             "key,api_key,client\na,b,c\n",
             "column `api_key` duplicates another column",

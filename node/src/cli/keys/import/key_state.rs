@@ -65,7 +65,6 @@ const SHUT_OFF: &[&str] = &[
     "inaktiv",
     "gesperrt",
 ];
-const SHUT_OFF_TIMES: &[&str] = &["revocation", "deletion", "deactivation", "suspension"];
 
 /// The values that mean "yes", as databases write them, and spreadsheets in several languages.
 const YES: &[&str] = &[
@@ -98,62 +97,6 @@ const NOTHING: &[&str] = &[
 ];
 
 impl StateColumn {
-    /// Recognises an imported column that says whether an API key is enabled. `name` has only
-    /// lower-case letters and digits, and may begin with a noun such as `key` or `user`, as in
-    /// `keyisactive`.
-    pub(super) fn of(name: &str) -> Option<Self> {
-        let without = |name, prefixes: &[&str]| {
-            prefixes
-                .iter()
-                .find_map(|prefix| str::strip_prefix(name, prefix))
-                .unwrap_or(name)
-        };
-
-        let subjects = [
-            "apikey",
-            "key",
-            "token",
-            "credential",
-            "client",
-            "consumer",
-            "customer",
-            "account",
-            "user",
-            "app",
-            "subscription",
-        ];
-
-        let name = without(name, &["is"]);
-        Self::of_word(name)
-            .or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
-    }
-
-    /// Whether the name of a column that the import ignores suggests that it says whether an API
-    /// key is enabled.
-    pub(super) fn is_suggested_by(name: &str) -> bool {
-        let name = name.to_lowercase();
-        ["enabl", "activ", "status"]
-            .iter()
-            .chain(SHUT_OFF)
-            .any(|word| name.contains(word))
-    }
-
-    fn of_word(word: &str) -> Option<Self> {
-        let stem = ["at", "on", "date", "time", "since", "flag", "yn"]
-            .iter()
-            .find_map(|suffix| word.strip_suffix(suffix))
-            .unwrap_or(word);
-        let is_flag = word == stem || word.ends_with("flag") || word.ends_with("yn");
-        if matches!(word, "status" | "state")
-            || is_flag && WORKING.contains(&stem) && !matches!(stem, "live" | "ok" | "allowed")
-        {
-            return Some(Self::Works);
-        }
-
-        (SHUT_OFF.contains(&stem) || !is_flag && SHUT_OFF_TIMES.contains(&stem))
-            .then_some(Self::IsShutOff)
-    }
-
     /// Whether an imported API key is enabled according to this value of the column. `None` if the
     /// value is not understood.
     pub(super) fn works(self, text: &str) -> Option<bool> {

@@ -17,8 +17,9 @@ mod plugins;
 use self::{access::KongAccess, plugins::Restrictions};
 use super::{
     client_names::SourceName,
+    columns::Column,
     key_file::KeyFile,
-    row::{Cell, Column, KeyRow, RowProblem},
+    row::{Cell, KeyRow, RowProblem},
 };
 use serde_json::Value;
 use std::{

@@ -1,10 +1,6 @@
-//! One row of an imported API key file: what its columns mean, and which values they may have.
+//! One row of an imported API key file: which values its columns may have.
 
-use super::{
-    cell_text,
-    client_names::SourceName,
-    key_state::{KeyState, StateColumn},
-};
+use super::{cell_text, client_names::SourceName, columns::Column, key_state::KeyState};
 use api::clients::import::KeyToImport;
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
@@ -22,118 +18,6 @@ use std::fmt;
 
 /// The longest API key that can be imported, in bytes. Callers send it in a header.
 const KEY_MAX: usize = 1_024;
-
-/// A field of an imported API key: a column of a table, or a member of a JSON object.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Column {
-    Key,
-    Sha256,
-    Client,
-    ClientRef,
-    Scopes,
-    Plan,
-    Expires,
-    Networks,
-    /// A column that says whether the imported API key is enabled. A file may have several.
-    State(StateColumn),
-}
-
-impl Column {
-    /// Returns the hint, if any, to append to the warning about a column that the API key import
-    /// ignores.
-    pub(super) fn advice(unused: &str) -> &'static str {
-        if StateColumn::is_suggested_by(unused) {
-            "; if it holds the key's status, rename it to `enabled` or `disabled`"
-        } else {
-            ""
-        }
-    }
-
-    /// Whether a key works in more cases if this column has no value.
-    pub(super) fn restricts(self) -> bool {
-        matches!(self, Self::Expires | Self::Networks | Self::State(_))
-    }
-
-    /// Recognises a column of an imported API key file by its name, ignoring letter case, spaces
-    /// and punctuation.
-    pub(super) fn of(name: &str) -> Option<Self> {
-        let plain: String = name
-            .chars()
-            .filter(char::is_ascii_alphanumeric)
-            .map(|letter| letter.to_ascii_lowercase())
-            .collect();
-
-        Some(match &*plain {
-            "key" | "apikey" => Self::Key,
-            "sha256" | "keysha256" | "sha256key" | "keyhash" => Self::Sha256,
-            "client" | "clientname" | "consumer" | "username" | "consumerusername" => Self::Client,
-            "clientref" | "ref" | "customid" | "consumercustomid" => Self::ClientRef,
-            "scopes" | "scope" => Self::Scopes,
-            "plan" => Self::Plan,
-            "expires" | "expiry" | "expiresat" | "expirydate" | "expiration" | "validuntil" => {
-                Self::Expires
-            }
-            "expireson" | "expiredat" | "expirationdate" | "validto" | "notafter" => Self::Expires,
-            "networks" | "allowednetworks" | "allowedips" | "allowedcidrs" | "ipallowlist"
-            | "ipwhitelist" | "iprestriction" => Self::Networks,
-            _ if is_joined(&plain, &EXPIRY_WORDS, &TIME_WORDS) => Self::Expires,
-            _ if is_joined(&plain, &ALLOW_WORDS, &ADDRESS_WORDS)
-                || is_joined(&plain, &ADDRESS_WORDS, &ALLOW_WORDS) =>
-            {
-                Self::Networks
-            }
-            "expire" | "enddate" | "validthrough" | "validtill" => Self::Expires,
-            "allowlist" | "whitelist" | "cidr" | "cidrs" | "ipranges" => Self::Networks,
-            // Such as `Enabled (yes/no)`.
-            _ if name.contains('(') => Self::of(name.split('(').next()?)
-                .filter(|column| matches!(column, Self::State(_)))?,
-            _ => Self::State(StateColumn::of(&plain)?),
-        })
-    }
-}
-
-const EXPIRY_WORDS: [&str; 5] = ["expire", "expires", "expired", "expiry", "expiration"];
-const TIME_WORDS: [&str; 9] = [
-    "at",
-    "atutc",
-    "on",
-    "date",
-    "time",
-    "datetime",
-    "timestamp",
-    "ts",
-    "utc",
-];
-const ALLOW_WORDS: [&str; 8] = [
-    "allow",
-    "allowed",
-    "allowlist",
-    "whitelist",
-    "whitelisted",
-    "permitted",
-    "restriction",
-    "restrictions",
-];
-const ADDRESS_WORDS: [&str; 12] = [
-    "ip",
-    "ips",
-    "ipaddress",
-    "ipaddresses",
-    "iprange",
-    "ipranges",
-    "addresses",
-    "cidr",
-    "cidrs",
-    "network",
-    "networks",
-    "subnets",
-];
-
-/// Whether a name is one word of each list, as `expiretime` is.
-fn is_joined(name: &str, first: &[&str], second: &[&str]) -> bool {
-    let mut rests = first.iter().filter_map(|word| name.strip_prefix(word));
-    rests.any(|rest| second.contains(&rest))
-}
 
 /// One value in a row of an imported API key file, with its column's name as the file spells it.
 pub(super) struct Cell<'a> {

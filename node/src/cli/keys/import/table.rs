@@ -3,8 +3,9 @@
 
 use super::{
     cell_text,
+    columns::{Column, Columns},
     key_file::KeyFile,
-    row::{Cell, Column, KeyRow, RowProblem},
+    row::{Cell, KeyRow, RowProblem},
 };
 use std::collections::BTreeSet;
 
@@ -18,24 +19,25 @@ type NumberedRow = (u64, Vec<String>);
 
 /// Parses a table of API keys, such as a CSV file, whose line ends are `\n`. `Err` says what is
 /// missing if it has no columns for keys and clients.
-pub(super) fn read(text: &str) -> Result<KeyFile, String> {
-    let (separator, (header, names)) = find_header(text).ok_or(
-        "no header row found; the first row must include `client` and either `key` or `sha256` \
-         (optional: `client_ref`, `scopes`, `plan`, `expires`, `networks`, `enabled`)",
-    )?;
-    let columns: Vec<Option<Column>> = names.iter().map(|name| Column::of(name)).collect();
+pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
+    // Such a row is no row of data, so an error may quote it.
+    let is_key = |name: &String| matches!(known.of(name), Some(Column::Key | Column::Sha256));
+    let names_key = |row: &[String]| row.iter().any(is_key);
+
+    let (separator, (header, names)) = find_header(text, known)
+        .or_else(|| find_row(text, names_key))
+        .ok_or(
+            "no header row found; the first row must include `client` and either `key` or \
+             `sha256`, or the names that `--column` gives them",
+        )?;
+    known.check(&Vec::from_iter(names.iter().map(String::as_str)))?;
+
+    let column_of = |name: &String| known.of(name).filter(|it| *it != Column::Ignored);
+    let columns: Vec<Option<Column>> = names.iter().map(column_of).collect();
     let mut file = KeyFile::default();
-    for (at, name) in names
-        .iter()
-        .enumerate()
-        .filter(|(_, name)| !name.is_empty())
-    {
+    for (at, name) in names.iter().enumerate() {
         match columns[at] {
-            None => file.warnings.push(format!(
-                "ignoring unknown column `{name}`{}",
-                Column::advice(name)
-            )),
-            Some(Column::State(_)) => {}
+            None | Some(Column::State(_)) => {}
             Some(column) if columns[..at].contains(&Some(column)) => {
                 return Err(format!(
                     "column `{name}` duplicates another column; remove one of them"
@@ -51,15 +53,11 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
         .filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty()))
     {
         let has_name_for_key = columns.iter().zip(&row).any(|(column, text)| {
-            matches!(column, Some(Column::Key | Column::Sha256)) && Column::of(text).is_some()
+            matches!(column, Some(Column::Key | Column::Sha256)) && known.of(text).is_some()
         });
-        if has_name_for_key && is_header(&row) {
+        if has_name_for_key && is_header(&row, known) {
             // Exports that were joined repeat the names of their columns.
-            if row
-                .iter()
-                .map(|name| Column::of(name))
-                .eq(columns.iter().copied())
-            {
+            if row.iter().map(column_of).eq(columns.iter().copied()) {
                 continue;
             }
             return Err(format!(
@@ -119,21 +117,19 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
 
 /// Finds the header row of an imported table, and returns the table's field separator together with
 /// that row.
-pub(super) fn find_header(text: &str) -> Option<(u8, NumberedRow)> {
+pub(super) fn find_header(text: &str, known: Columns<'_>) -> Option<(u8, NumberedRow)> {
+    find_row(text, |row| is_header(row, known))
+}
+
+fn find_row(text: &str, is_wanted: impl Fn(&[String]) -> bool) -> Option<(u8, NumberedRow)> {
     SEPARATORS.into_iter().find_map(|separator| {
-        Some((
-            separator,
-            rows(text, separator)
-                .take(TITLE_ROWS_MAX)
-                .find(|(_, row)| is_header(row))?,
-        ))
+        let mut first = rows(text, separator).take(TITLE_ROWS_MAX);
+        Some((separator, first.find(|(_, row)| is_wanted(row))?))
     })
 }
 
-fn is_header(row: &[String]) -> bool {
-    let columns: Vec<Column> = row.iter().filter_map(|name| Column::of(name)).collect();
-    columns.contains(&Column::Client)
-        && (columns.contains(&Column::Key) || columns.contains(&Column::Sha256))
+fn is_header(row: &[String], known: Columns<'_>) -> bool {
+    known.are_complete(row.iter().map(String::as_str))
 }
 
 fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {

@@ -6,7 +6,8 @@ use std::time::Duration;
 const KEY: &str = "kkkkkkkkkkkkkkkk";
 
 fn read(text: &str) -> KeyFile {
-    KeyFile::read(text.as_bytes(), Duration::ZERO).unwrap_or_else(|why| panic!("{why}: {text}"))
+    KeyFile::read(text.as_bytes(), Duration::ZERO, Default::default())
+        .unwrap_or_else(|why| panic!("{why}: {text}"))
 }
 
 /// Formats an imported key's state as `on`, `off`, `held` (a restriction that cannot be imported),
@@ -326,7 +327,8 @@ fn yaml_that_expands_without_bound_is_refused() {
         long,
         format!("a:\n{}x", "- ".repeat(10_000)),
     ] {
-        let why = KeyFile::read(text.as_bytes(), Duration::ZERO).expect_err("it is too much");
+        let why = KeyFile::read(text.as_bytes(), Duration::ZERO, Default::default())
+            .expect_err("it is too much");
         assert!(why.contains("alias expansion exceeds the limit"), "{why}");
     }
 }

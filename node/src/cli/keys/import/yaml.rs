@@ -3,7 +3,7 @@
 //! Unlike the visitor in `config/src/bodies/yaml.rs`, this one reads the fields for keys and names
 //! as strings, whatever they look like.
 
-use super::row::Column;
+use super::columns::{Column, Columns};
 use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, SeqAccess, Visitor},
@@ -131,7 +131,7 @@ impl<'de> Visitor<'de> for YamlVisitor {
 fn is_text(name: &str) -> bool {
     matches!(name, "id" | "name" | "group")
         || matches!(
-            Column::of(name),
+            Columns::default().of(name),
             Some(Column::Key | Column::Sha256 | Column::Client | Column::ClientRef | Column::Plan)
         )
 }

@@ -3,10 +3,10 @@
 
 use crate::{
     bodies::json_field,
-    queues::{FormerKey, MessageId},
+    queues::MessageId,
     request::{
         state::{admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward},
-        values::caller::{Caller, MessageSender, SenderKeys},
+        values::caller::{Caller, MessageSender},
     },
 };
 
@@ -19,8 +19,6 @@ pub(super) struct MessageKey {
     pub(super) id: MessageId,
     /// Tells a repeated request from a different one that reuses the idempotency key.
     pub(super) fingerprint: NonZeroU32,
-    /// The id and fingerprint that an earlier release gave the same request.
-    pub(super) former: FormerKey,
 }
 
 /// Computes the deduplication key of a request that is to be queued. `body` is that of the caller,
@@ -30,7 +28,7 @@ pub(super) fn of(
     forward: &PreparedForward<'_>,
     body: &[u8],
     enqueue: &Enqueue,
-    set_by_authorisers: &[HeaderName],
+    set_by_services: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Option<MessageKey> {
@@ -42,7 +40,7 @@ pub(super) fn of(
         host: admitted.checked.head.host(),
         sent_headers: forward.sent_headers(),
         headers: &forward.request.headers,
-        set_by_authorisers,
+        set_by_services,
     };
     let is_from_header = enqueue.id.is_none() && enqueue.id_in_body.is_none();
     if key.is_empty() || (is_from_header && !sender.is_known()) {
@@ -54,23 +52,9 @@ pub(super) fn of(
         admitted.checked.path.text.as_bytes(),
         forward.sent_query(&admitted.checked).as_bytes(),
     ];
-    let fingerprint = fingerprint(target, body, enqueue, admitted);
-
-    let SenderKeys {
-        current,
-        without_tenant,
-        by_credential,
-    } = sender.keys();
-    let former = FormerKey {
-        id: message_id(by_credential, &key),
-        fingerprint: former_fingerprint(target, body, admitted),
-        id_without_tenant: without_tenant.map(|sender| message_id(sender, &key)),
-    };
-
     Some(MessageKey {
-        id: message_id(current, &key),
-        fingerprint,
-        former,
+        id: message_id(sender.key(), &key),
+        fingerprint: fingerprint(target, body, enqueue, admitted),
     })
 }
 
@@ -130,27 +114,6 @@ fn fingerprint(
         checksum.update(part);
     }
 
-    non_zero(checksum.finalize())
-}
-
-/// Returns the fingerprint of a [`FormerKey`].
-fn former_fingerprint(
-    target: [&[u8]; 3],
-    body: &[u8],
-    admitted: &AdmittedRequest<'_>,
-) -> NonZeroU32 {
-    let mut checksum = crc32fast::Hasher::new();
-    for part in target {
-        checksum.update(part);
-    }
-    if admitted.live_route.route.request.body.is_empty() {
-        checksum.update(body);
-    }
-
-    non_zero(checksum.finalize())
-}
-
-/// Sets the lowest bit, because zero stands for a message without a fingerprint.
-fn non_zero(checksum: u32) -> NonZeroU32 {
-    NonZeroU32::MIN | checksum
+    // Zero stands for a message without a fingerprint.
+    NonZeroU32::MIN | checksum.finalize()
 }

@@ -76,10 +76,9 @@ impl<'a> ShownRequest<'a> {
         provider: &LiveProvider,
     ) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         match self.single_header(provider) {
+            // Kong and OpenAPI take the whole value, so a key may begin with any other word.
             Ok(value) if provider.provider.header == header::AUTHORIZATION => {
-                key_in_authorization(value)
-                    .map(Cow::Borrowed)
-                    .ok_or(UNKNOWN_KEY)
+                Ok(Cow::Borrowed(strip_bearer(value).unwrap_or(value)))
             }
             Ok(value) => Ok(Cow::Borrowed(value)),
             Err(IdentityRefusal::NoCredential) => self.outside_header(provider),
@@ -357,26 +356,6 @@ fn enforcing_providers(live: &LiveRoute) -> impl Iterator<Item = &Arc<LiveProvid
     live.providers
         .iter()
         .filter(|live| live.provider.mode == LimitMode::Enforce)
-}
-
-/// Returns the API key in a value of `Authorization`. `None` if the value has another scheme.
-#[inline(always)]
-fn key_in_authorization(value: &[u8]) -> Option<&[u8]> {
-    if let Some(key) = strip_bearer(value) {
-        return Some(key);
-    }
-
-    // Kong and OpenAPI take the whole value, so a key may begin with a word such as `Token`.
-    let has_other_scheme = value.contains(&b' ') && !begins_with_key_word(value);
-    (!has_other_scheme).then_some(value)
-}
-
-/// Whether the first word is one that APIs put in front of their keys in `Authorization`.
-fn begins_with_key_word(value: &[u8]) -> bool {
-    let first = value.split(|byte| *byte == b' ').next().unwrap_or_default();
-    ["token", "apikey", "api-key", "key"]
-        .iter()
-        .any(|word| first.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Whether the request comes from a page of another origin, according to `Sec-Fetch-Site` or else

@@ -24,7 +24,7 @@ use crate::{
         features::{bodies, login},
         rejection::Rejection,
         state::{context::RequestContext, head::CheckedRequest},
-        values::credentials::{AuthoriserHeaders, ServiceHeaders},
+        values::credentials::ServiceHeaders,
     },
     telemetry::{metrics::CACHED_DECISIONS, otlp::CallPurpose},
 };
@@ -133,9 +133,6 @@ impl PendingIdentity {
         // The cache, a queue and `request.keep` have to know which headers are not the caller's.
         if !edits.is_empty() {
             let names: Vec<_> = edits.iter().map(|edit| edit.name().clone()).collect();
-            if live.route.enqueue.is_some() {
-                parts.extensions.insert(AuthoriserHeaders(names.clone()));
-            }
             parts.extensions.insert(ServiceHeaders(names));
         }
 

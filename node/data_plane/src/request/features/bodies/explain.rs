@@ -4,6 +4,7 @@
 use super::{incoming::IncomingRequest, own_response, reading_for};
 use crate::{
     bodies::{
+        content_head,
         memory::MemoryBudget,
         work::{self, BodyReading, BodyRules, BodyWork},
     },
@@ -11,8 +12,8 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;
-use config::{ApiParameter, BodySchema, LimitMode};
-use http::{HeaderValue, header, request::Parts};
+use config::{ApiParameter, BodySchema, BodyStep, LimitMode};
+use http::{HeaderMap, HeaderValue, header, request::Parts};
 use std::sync::Arc;
 
 /// What `shoal explain` reports for a request that passes a route's body validation: the edited
@@ -24,6 +25,17 @@ pub struct BodyProspect {
     pub sent: Option<(Bytes, Option<HeaderValue>)>,
     /// The violation that a check has found in shadow mode, where it is reported and not enforced.
     pub shadow: Option<String>,
+    /// If the route changes the body, its new length and type, as far as they are known.
+    changed: Option<(Option<usize>, Option<HeaderValue>)>,
+}
+
+impl BodyProspect {
+    /// Makes the headers for the endpoint describe the body that it gets.
+    pub fn describe(&self, headers: &mut HeaderMap) {
+        if let Some((length, content_type)) = self.changed.clone() {
+            content_head::describe(headers, length, content_type);
+        }
+    }
 }
 
 /// Predicts the checks and edits of a request for `explain`. Without a `body`, only the head is
@@ -50,10 +62,21 @@ pub fn predict_for_explain(
     let head_shadow_violation = incoming.check_head(&|_parameter| true)?;
     let rules = incoming.rules();
     let content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
+    let has_body = body.is_some() || content_type.is_some();
+    let mut changed = rules
+        .steps()
+        .last()
+        .filter(|_| has_body)
+        .map(|step| match step {
+            BodyStep::Template(template) => (None, Some(template.content_type.clone())),
+            BodyStep::Xml(_) => (None, Some(HeaderValue::from_static("application/json"))),
+            BodyStep::Json(_) => (None, None),
+        });
     let Some(body) = body else {
         return Ok(BodyProspect {
             sent: None,
             shadow: head_shadow_violation,
+            changed,
         });
     };
 
@@ -64,11 +87,14 @@ pub fn predict_for_explain(
             return Ok(BodyProspect {
                 sent: None,
                 shadow: head_shadow_violation,
+                changed,
             });
         }
         BodyReading::Whole => {
             let work = work_with_masked_secrets(&incoming, rules, body.clone());
             let worked = work.run()?;
+            let length = worked.body.as_ref().map(Bytes::len);
+            changed = length.map(|_| (length, worked.content_type.clone()));
             let body = worked.body.unwrap_or(body);
             let content_type = worked.content_type.or(content_type);
             ((body, content_type), worked.shadow)
@@ -78,6 +104,7 @@ pub fn predict_for_explain(
     Ok(BodyProspect {
         sent: Some(sent),
         shadow: head_shadow_violation.or(body_shadow_violation.map(|fault| fault.operator_text())),
+        changed,
     })
 }
 

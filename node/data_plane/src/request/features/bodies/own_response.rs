@@ -53,12 +53,9 @@ pub(in crate::request) async fn own_response(
         }
     };
 
-    let filled = DirectResponse {
-        status: rendered.status.map_or(respond.status, u16::from),
-        body: rendered.text.into(),
-        ..respond.clone()
-    };
-    let mut response = transform::fixed_response(&filled, &parts.method);
+    let status = rendered.status.map_or(respond.status, u16::from);
+    let body = template.charset.encode(rendered.text).into();
+    let mut response = transform::response_with(status, &respond.content_type, body, &parts.method);
 
     // A slow caller holds the body, which may be as large as the lookups.
     if template.reads_lookups()
@@ -140,9 +137,10 @@ fn without_credentials(headers: &HeaderMap, live: &LiveRoute) -> HeaderMap {
 pub(super) fn rejection(failure: TemplateFailure) -> Rejection {
     match failure {
         TemplateFailure::Values { what, .. } => ValueRefusal::Template(what).into(),
-        TemplateFailure::Character => {
-            ValueRefusal::Template("a value contains a control character".into()).into()
-        }
+        TemplateFailure::Character => ValueRefusal::Template(
+            "a value has a control character, or one that the encoding lacks".into(),
+        )
+        .into(),
         TemplateFailure::OutOfFuel | TemplateFailure::Malformed => {
             BodyFault::Template(TemplateFailure::Malformed).into()
         }

@@ -163,7 +163,7 @@ impl RequestValues<'_> {
                     captures.map(|(name, value)| (name, decoded(value))),
                 ))
             }
-            "query" => template_values::of_form(&checked.query),
+            "query" => template_values::of_form(&checked.query, encoding_rs::UTF_8),
             "headers" => {
                 let headers = self
                     .headers

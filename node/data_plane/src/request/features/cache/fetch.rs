@@ -3,7 +3,7 @@
 
 mod download;
 
-use super::miss::is_error;
+use super::{key::is_unknown, miss::is_error};
 use crate::{
     cache::{
         coming_body::{BodyPiece, BodyReader as _},
@@ -11,7 +11,7 @@ use crate::{
         fetches::{FetchFailure, FetchKey, FetchLead, Offer},
         key::CacheKey,
         outcome::NotStored,
-        store::Reservation,
+        store::{Item, Reservation},
         stored_response::{StoredBody, StoredHead, StoredResponse},
         storing::{self, Freshness, StoringTerms},
         tags::{self, Tag},
@@ -314,7 +314,10 @@ impl Fetch {
             return Err(NotStored::TooLarge);
         }
 
-        let vary = vary::names(headers).ok_or(NotStored::Vary)?;
+        let mut vary = vary::names(headers).ok_or(NotStored::Vary)?;
+        if !freshness.is_public && self.varies_by_unknown_headers() {
+            vary.push(vary::UNKNOWN_HEADERS.clone());
+        }
         let tags = tags::of_response(headers)
             .ok_or(NotStored::Tags)?
             .into_iter()
@@ -326,6 +329,16 @@ impl Fetch {
             vary,
             tags,
         })
+    }
+
+    /// Whether this request or an earlier one for its URL has had headers whose meaning is not known.
+    /// A response without variants would replace the variants of those.
+    fn varies_by_unknown_headers(&self) -> bool {
+        self.key.unknown_headers.is_some()
+            || matches!(
+                self.environment.cache.store.peek(self.url_key),
+                Some(Item::Varies(names)) if names.contains(&vary::UNKNOWN_HEADERS)
+            )
     }
 
     /// Grows the memory reserved for the body to `length` bytes, or says why a body of that length
@@ -390,10 +403,14 @@ impl Fetch {
             tags,
         } = storable;
         let writer = self.environment.cache.secret.load().writer();
+        let url = FetchKey {
+            key: self.url_key,
+            ..self.key
+        };
 
         Arc::new(StoredResponse {
             key: self.url_key,
-            variant: vary::variant(writer, self.url_key, &vary, &self.headers),
+            variant: vary::variant(writer, url, &vary, &self.headers),
             vary: vary.into(),
             status,
             head: StoredHead::new(headers),
@@ -409,6 +426,15 @@ impl Fetch {
     /// Stores a response, offers it to the waiting requests, and ends the fetch. Returns why the
     /// response was not stored, if it was not.
     fn store(&mut self, response: &Arc<StoredResponse>) -> Option<NotStored> {
+        let is_new_variant = self.stale.is_none() && self.key.key != self.url_key;
+        if is_new_variant && response.vary.contains(&vary::UNKNOWN_HEADERS) {
+            let unknown = self
+                .headers
+                .iter()
+                .filter(|(name, _)| is_unknown(name, &self.live));
+            self.route().header_misses.add(unknown, response.received);
+        }
+
         let is_stored = self.environment.cache.insert(response);
         if let Some(lead) = &mut self.lead {
             lead.offer(Offer {

@@ -7,6 +7,9 @@
 //! identity is in the key. It also decides about a credential that shoal passes on for the endpoint
 //! to check, such as a cookie: with `caller` it is in the key too, with `anonymous` only responses
 //! marked `public` are used, and otherwise it is ignored.
+//!
+//! Any header whose meaning is not known may be a credential, too. So a response that is not marked
+//! `public` varies by all of them.
 
 use crate::{
     cache::{
@@ -16,9 +19,13 @@ use crate::{
         outcome::NotStored,
         tags::{self, Tag},
     },
-    live::snapshot::{LiveCache, LiveService},
+    live::snapshot::{LiveCache, LiveRoute, LiveService},
     outbound::{upstream::signs_in_connection, upstream_credentials::ServiceCredentials},
-    protocol::{head_checks, request_target::merge_slashes},
+    protocol::{
+        head_checks,
+        known_headers::{is_of_transit, is_standard},
+        request_target::merge_slashes,
+    },
     request::{
         send::endpoint_cookie,
         state::{admitted::AdmittedRequest, context::AcceptedCaller, head::CheckedRequest},
@@ -32,15 +39,8 @@ use config::{
     ValueTemplatePart,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::PathAndQuery};
-use std::time::Duration;
-
-/// A header is taken for a credential if its name ends like one of these, with or without an `id`
-/// after it, as in `x-api-key` or `x-tenant-id`.
-#[rustfmt::skip]
-const CREDENTIAL_ENDINGS: [&str; 16] = [
-    "authorization", "authentication", "auth", "key", "token", "jwt", "assertion", "secret",
-    "password", "signature", "session", "user", "username", "email", "principal", "tenant",
-];
+use smallvec::SmallVec;
+use std::{num::NonZeroU64, time::Duration};
 
 /// The inputs of a cache key: the request as its endpoint would get it, and what is known of its
 /// caller.
@@ -70,6 +70,8 @@ pub(super) struct KeyedRequest<'a> {
 enum HeaderRole {
     /// The header is part of the cache key only if the response names it in `Vary`.
     Ordinary,
+    /// The header is also part of the cache key of each response that is not marked `public`.
+    Unknown,
     /// The header is always part of the cache key, because frameworks follow it without naming it
     /// in `Vary`.
     Keyed,
@@ -138,11 +140,7 @@ impl KeyedRequest<'_> {
         }
 
         self.write_additions(&mut writer);
-        let needs_public = self.write_headers(&route.policy, &mut writer)?;
-        Ok(FetchKey {
-            key: writer.finish(),
-            needs_public,
-        })
+        self.write_headers(&route.policy, writer)
     }
 
     /// Adds to the cache key the request header values that come from the route's templates or from
@@ -177,13 +175,12 @@ impl KeyedRequest<'_> {
         }
     }
 
-    /// Adds the relevant request headers to the cache key. Returns whether only a response that
-    /// says `public` may be used.
+    /// Adds the relevant request headers to the cache key, and finishes it.
     fn write_headers(
         &self,
         policy: &CachePolicy,
-        writer: &mut KeyWriter,
-    ) -> Result<bool, NotStored> {
+        mut writer: KeyWriter,
+    ) -> Result<FetchKey, NotStored> {
         for name in policy.vary.iter() {
             writer.add_list(self.headers.get_all(name));
         }
@@ -199,9 +196,16 @@ impl KeyedRequest<'_> {
             }
         }
 
+        let mut unknown = SmallVec::<_, 4>::new();
         for (name, value) in self.headers {
-            match role(name, &self.gateway.telemetry.access_log.redact) {
+            match role(
+                name,
+                self.admitted.live_route,
+                &self.gateway.telemetry.access_log.redact,
+            ) {
                 HeaderRole::Ordinary => {}
+                HeaderRole::Unknown if self.is_written_by_shoal(name) => {}
+                HeaderRole::Unknown => unknown.push((name.as_str(), value)),
                 HeaderRole::Range if conditions::is_of_bytes(value) => {}
                 HeaderRole::Keyed | HeaderRole::Range => _ = writer.add(name).add(value),
                 HeaderRole::Forwarded => _ = writer.add(name).add_list(forwarded_targets(value)),
@@ -215,10 +219,26 @@ impl KeyedRequest<'_> {
             }
         }
 
-        Ok(needs_public)
+        let key = writer.finish();
+        unknown.sort_by_key(|(name, _)| *name);
+        let unknown_headers = (!unknown.is_empty()).then(|| {
+            // The key is secret, and so keeps callers from finding two values with one hash.
+            let mut writer = KeyWriter::without_secret();
+            writer.add(key.to_le_bytes());
+            for (name, value) in unknown {
+                writer.add(name).add(value);
+            }
+            NonZeroU64::MIN | writer.finish() as u64
+        });
+
+        Ok(FetchKey {
+            key,
+            needs_public,
+            unknown_headers,
+        })
     }
 
-    /// Whether a header that looks like a credential needs no handling as one: shoal has written
+    /// Whether a credential needs no handling as one: shoal has written
     /// it, it is in the key already, or it is only the cookie that chooses an endpoint.
     fn is_exempt_credential(
         &self,
@@ -366,13 +386,16 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
     }
 }
 
-fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
+/// Whether a header that the endpoint gets has the role [`HeaderRole::Unknown`], or is a secret of
+/// the access log.
+pub(super) fn is_unknown(name: &HeaderName, live: &LiveRoute) -> bool {
+    role(name, live, &[]) == HeaderRole::Unknown
+}
+
+fn role(name: &HeaderName, live: &LiveRoute, redacted: &[HeaderName]) -> HeaderRole {
     match name.as_str() {
-        // The most common names come first. `sec-fetch-user` only ends like a credential.
-        "host" | "accept" | "accept-encoding" | "user-agent" | "sec-fetch-user" => {
-            HeaderRole::Ordinary
-        }
-        "cookie" => HeaderRole::Credential,
+        text if is_standard(text) => HeaderRole::Ordinary,
+        "authorization" | "proxy-authorization" | "cookie" => HeaderRole::Credential,
         // An endpoint may send CORS headers for one origin only, and forget `Vary: Origin`.
         "origin" => HeaderRole::Keyed,
         "range" => HeaderRole::Range,
@@ -388,12 +411,30 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
         | "x-rewrite-url"
         | "x-host" => HeaderRole::Keyed,
         text if text.starts_with("x-forwarded-") => HeaderRole::Keyed,
-        text if ends_like_credential(text) => HeaderRole::Credential,
-        // A header that the access log hides is taken for a secret, except for `Referer`.
-        _ if *name != header::REFERER && redacted.contains(name) => HeaderRole::Credential,
-        text if has_other_separators(text) => role_with_hyphens(name, redacted),
-        _ => HeaderRole::Ordinary,
+        text if is_of_transit(text) || is_named_by_route(name, live) => HeaderRole::Ordinary,
+        // A header that the access log hides is a secret.
+        _ if redacted.contains(name) => HeaderRole::Credential,
+        _ if live.route.providers.iter().any(|it| it.header == name) => HeaderRole::Credential,
+        text if has_other_separators(text) => role_with_hyphens(name, live, redacted),
+        _ => HeaderRole::Unknown,
     }
+}
+
+/// Whether the route has said what a header means for the cache, or sets it itself.
+fn is_named_by_route(name: &HeaderName, live: &LiveRoute) -> bool {
+    let is_named = |cache: &LiveCache| {
+        cache.policy.ignore_headers.contains(name) || cache.policy.vary.contains(name)
+    };
+
+    live.cache.as_deref().is_some_and(is_named)
+        || config::is_identity_header(name.as_str())
+        || live
+            .route
+            .request
+            .headers
+            .set
+            .iter()
+            .any(|(set, _)| set == name)
 }
 
 fn has_other_separators(name: &str) -> bool {
@@ -402,24 +443,16 @@ fn has_other_separators(name: &str) -> bool {
 }
 
 /// The role of a name such as `x_api_key`, which an endpoint may read as the name with hyphens.
-fn role_with_hyphens(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
+fn role_with_hyphens(name: &HeaderName, live: &LiveRoute, redacted: &[HeaderName]) -> HeaderRole {
     let Ok(hyphened) = HeaderName::try_from(head_checks::hyphened(name)) else {
         return HeaderRole::Keyed;
     };
 
-    match role(&hyphened, redacted) {
-        same @ (HeaderRole::Ordinary | HeaderRole::Credential) => same,
+    match role(&hyphened, live, redacted) {
+        HeaderRole::Ordinary | HeaderRole::Unknown => HeaderRole::Unknown,
+        HeaderRole::Credential => HeaderRole::Credential,
         _ => HeaderRole::Keyed,
     }
-}
-
-fn ends_like_credential(name: &str) -> bool {
-    let name = name
-        .strip_suffix("id")
-        .map_or(name, |rest| rest.trim_end_matches(['-', '_']));
-    CREDENTIAL_ENDINGS
-        .iter()
-        .any(|ending| name.ends_with(ending))
 }
 
 /// The pairs of a `Forwarded` header without the addresses, which differ from caller to caller.
@@ -451,37 +484,5 @@ mod tests {
                 "{variable:?}"
             );
         }
-    }
-
-    #[test]
-    fn the_usual_headers_for_credentials_are_known() {
-        let role_of = |name| {
-            role(
-                &HeaderName::from_static(name),
-                &[HeaderName::from_static("x-pass")],
-            )
-        };
-
-        for name in [
-            "authorization",
-            "cookie",
-            "x-api-key",
-            "apikey",
-            "private-token",
-            "ocp-apim-subscription-key",
-            "remote-user",
-            "x-userid",
-            "x-tenant-id",
-            "x-pass",
-        ] {
-            assert_eq!(role_of(name), HeaderRole::Credential, "{name}");
-        }
-
-        for name in ["accept-language", "traceparent", "x-request-id", "referer"] {
-            assert_eq!(role_of(name), HeaderRole::Ordinary, "{name}");
-        }
-
-        // Browsers send it with every navigation.
-        assert_eq!(role_of("sec-fetch-user"), HeaderRole::Ordinary);
     }
 }

@@ -68,16 +68,14 @@ impl<'a> Lookup<'a> {
             } else {
                 Cow::Borrowed(headers)
             };
-            key.key = vary::variant(self.cache.secret.load().writer(), key.key, names, &headers);
+            key.key = vary::variant(self.cache.secret.load().writer(), key, names, &headers);
             item = self.item(key);
         }
 
-        // A response from before `since` was fetched under other settings of the route. A request
-        // with a credential that is not in the key may only get a `public` response.
+        // A response from before `since` was fetched under other settings of the route.
         let usable = match item {
             Some(Item::Response(response))
-                if response.began >= self.route.since
-                    && (response.freshness.is_public || !key.needs_public) =>
+                if response.began >= self.route.since && key.may_use(&response) =>
             {
                 self.cache.check(response, now)
             }

@@ -372,8 +372,8 @@ impl<'a> Miss<'a> {
     fn is_own_variant(&self, offer: &Offer, key: FetchKey) -> bool {
         let response = &offer.response;
         let writer = self.environment.cache.secret.load().writer();
-        response.variant == vary::variant(writer, self.key.key, &response.vary, &self.headers)
-            && (response.freshness.is_public || !key.needs_public)
+        response.variant == vary::variant(writer, self.key, &response.vary, &self.headers)
+            && key.may_use(response)
     }
 
     /// Answers with a response that another request has fetched, if it was fresh when this request

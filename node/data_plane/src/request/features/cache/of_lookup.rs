@@ -59,6 +59,7 @@ pub(in crate::request) async fn answer_lookup(
     let key = FetchKey {
         key: writer.finish(),
         needs_public: false,
+        unknown_headers: None,
     };
 
     let sent = |_: &RequestContext| request.headers.clone();

@@ -4,16 +4,11 @@
 use super::answer_copy::{AnswerCopy, PendingAnswer};
 use crate::{
     bodies::{
-        comparison::{
-            Answer, Difference, DifferenceKind,
-            names::{self, SeenNames},
-            tally::Compared,
-        },
+        comparison::{Answer, Difference, DifferenceKind, tally::Compared},
         copy::{BodyWatcher as _, Copied, CopyFailure},
         memory::ReservedMemory,
     },
     live::snapshot::{LiveDestination, LiveMirror, LiveRoute, LiveService, Snapshot},
-    protocol::request_target::unescape,
     request::{
         environment::RequestEnvironment,
         send::{forward::ForwardContext, later_span::LaterSpan, outgoing::OwnRequest},
@@ -48,9 +43,6 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// between any two responses. It is long enough for a timestamp in whole seconds to change.
 const NOISE_DELAY: Duration = Duration::from_millis(1_100);
 
-/// With a request body of more bytes than this, responses are compared on another thread.
-const INLINE_BODY_MAX: usize = 8 << 10;
-
 /// A copy of a request for mirroring, as the route's own service has received it.
 pub(super) struct CopiedRequest {
     pub(super) caller_tokens: Option<Arc<CallerTokens>>,
@@ -68,8 +60,6 @@ pub(super) struct CopiedRequest {
     pub(super) body: Bytes,
     pub(super) request_id: RequestId,
     pub(super) span_id: SpanId,
-    /// A hash of the caller and the request path, which tells different mirrored requests apart.
-    pub(super) caller_and_path: u64,
     pub(super) client: Option<Arc<str>>,
 }
 
@@ -158,7 +148,7 @@ impl CopiedRequest {
     ) {
         let mirror = &recipient.mirror;
         let comparison = self.compare(recipient, [primary.clone(), mirrored]).await;
-        let Some((differences, names)) = comparison else {
+        let Some(differences) = comparison else {
             return mirror.count(CopyResult::Answered);
         };
 
@@ -168,7 +158,6 @@ impl CopiedRequest {
             operation,
             client: self.client.as_ref(),
             differences: &differences,
-            names,
             is_repeatable,
         };
         let is_noise_check_due = mirror.tally().add(compared, self.environment.world.now());
@@ -198,9 +187,7 @@ impl CopiedRequest {
         let second = self
             .ask(&self.primary, &self.target, self.affinity, "noise")
             .await?;
-        let (noise, _) = self.compare(recipient, [first, second]).await?;
-
-        Some(noise)
+        self.compare(recipient, [first, second]).await
     }
 
     /// Sends a copy of the request to a service, and returns the response. `purpose` is the value
@@ -292,16 +279,18 @@ impl CopiedRequest {
     }
 
     /// Compares two responses, on another thread unless they are small.
-    async fn compare(
-        self: &Arc<Self>,
-        recipient: &Recipient,
-        answers: [Answer; 2],
-    ) -> Option<(Differences, Option<SeenNames>)> {
-        let is_quick = answers.iter().all(Answer::is_quick) && self.body.len() <= INLINE_BODY_MAX;
-        let request = self.clone();
+    ///
+    /// A key of a JSON object is either a field name, which a report may show, or data such as a
+    /// user id, which it must not. Only an OpenAPI document says which.
+    async fn compare(&self, recipient: &Recipient, answers: [Answer; 2]) -> Option<Differences> {
+        let is_quick = answers.iter().all(Answer::is_quick);
         let mirror = recipient.mirror.clone();
         let documents = self.documents(&recipient.to.service);
-        let work = move || request.find_differences(answers, &mirror, &documents);
+        let work = move || {
+            let [first, second] = answers.map(|answer| answer.read(&mirror.config.ignore));
+            let is_field = |name: &str| documents.iter().any(|it| it.has_field(name));
+            first.differences(&second, &is_field)
+        };
 
         if is_quick {
             return work();
@@ -309,38 +298,6 @@ impl CopiedRequest {
         let _thread_permit = self.environment.copies.thread.acquire().await;
 
         cluster::offload(&*self.environment.world, work).await
-    }
-
-    /// Finds where two responses differ. `None` if they cannot be compared.
-    ///
-    /// A key of a JSON object is either a field name, which a report may show, or data such as a
-    /// user id, which it must not. The OpenAPI `documents` say which. Without any, that is guessed,
-    /// and the keys that were seen are returned too.
-    fn find_differences(
-        &self,
-        answers: [Answer; 2],
-        mirror: &LiveMirror,
-        documents: &[Arc<ApiDocument>],
-    ) -> Option<(Differences, Option<SeenNames>)> {
-        let [first, second] = answers.map(|answer| answer.read(&mirror.config.ignore));
-        if !documents.is_empty() {
-            let differences = first.differences(&second, &|name| {
-                documents.iter().any(|document| document.has_field(name))
-            })?;
-            return Some((differences, None));
-        }
-
-        let query = unescape(self.target.path.query().unwrap_or_default());
-        let sent = self
-            .headers
-            .iter()
-            .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()])
-            .chain([&*query, &*self.body]);
-        let answered = first.json().into_iter().chain(second.json());
-        let seen = SeenNames::of(self.caller_and_path, sent, answered);
-
-        let differences = first.differences(&second, &names::looks_like_field)?;
-        Some((differences, Some(seen)))
     }
 
     /// Returns the OpenAPI documents that describe the fields of the compared responses: the

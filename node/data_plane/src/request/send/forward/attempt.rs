@@ -389,9 +389,11 @@ impl<'a> Attempt<'a> {
             return boxed_step(|| self.begin_tunnel(connection, response, context)).await;
         }
 
-        context
-            .attempts
-            .response_received(response.status(), self.deadlines.world.now());
+        context.attempts.head_received(
+            response.status(),
+            response.headers(),
+            self.deadlines.world.now(),
+        );
 
         let mut source = UpstreamBody::H1 {
             connection,
@@ -431,9 +433,11 @@ impl<'a> Attempt<'a> {
             .take()
             .ok_or(AttemptFailure::Ambiguous)?;
         let caller = context.caller.ok_or(AttemptFailure::Ambiguous)?;
-        context
-            .attempts
-            .response_received(response.status(), self.deadlines.world.now());
+        context.attempts.head_received(
+            response.status(),
+            response.headers(),
+            self.deadlines.world.now(),
+        );
 
         let access_end = OpenAccess::new(caller.connection, caller.report, caller.accepted).end();
         let caller = TunnelCaller::new(caller.connection, caller.report);
@@ -524,7 +528,7 @@ impl<'a> Attempt<'a> {
         } else {
             context
                 .attempts
-                .response_received(head.status, self.deadlines.world.now());
+                .head_received(head.status, &head.headers, self.deadlines.world.now());
         }
 
         Ok(Response::from_parts(

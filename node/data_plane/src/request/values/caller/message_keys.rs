@@ -11,7 +11,6 @@ use crate::{cache::key::KeyWriter, request::values::caller_values};
 use actors::credentials::identity::Credential;
 use config::Route;
 use http::{HeaderMap, HeaderName};
-use std::collections::BTreeMap;
 
 /// The caller of a route with a queue.
 pub(in crate::request) struct MessageSender<'a> {
@@ -21,17 +20,10 @@ pub(in crate::request) struct MessageSender<'a> {
     pub(in crate::request) host: &'a str,
     /// The headers before the route's edits.
     pub(in crate::request) sent_headers: &'a HeaderMap,
-    /// The headers for the endpoint, and the names of those that an authoriser has set.
+    /// The headers for the endpoint, and the names of those that authorisers and processors have
+    /// set.
     pub(in crate::request) headers: &'a HeaderMap,
-    pub(in crate::request) set_by_authorisers: &'a [HeaderName],
-}
-
-pub(in crate::request) struct SenderKeys {
-    pub(in crate::request) current: u128,
-    /// The key that release 0.5.0 has used, if that did not tell this sender from others.
-    pub(in crate::request) without_tenant: Option<u128>,
-    /// The key that release 0.2.0 has used, which changes with the credential.
-    pub(in crate::request) by_credential: u128,
+    pub(in crate::request) set_by_services: &'a [HeaderName],
 }
 
 impl<'a> MessageSender<'a> {
@@ -42,59 +34,38 @@ impl<'a> MessageSender<'a> {
         })
     }
 
-    pub(super) fn is_webhook(&self) -> bool {
+    fn is_webhook(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| {
             let mut credentials = caller.proofs.iter().map(|it| &it.identity.credential);
             credentials.all(|credential| matches!(credential, Credential::Webhook(_)))
         })
     }
 
-    pub(in crate::request) fn keys(&self) -> SenderKeys {
-        let by_credential = self.key(Caller::write_credentials);
+    /// Hashes the caller and all that the route passes on of it.
+    pub(in crate::request) fn key(&self) -> u128 {
+        // The sender of a webhook has no credential that is rotated.
+        let sender = self.route_and_caller(if self.is_webhook() {
+            Caller::write_credentials
+        } else {
+            Caller::write_sender
+        });
 
-        // Services and brokers recognise a webhook by its id, and its sender has no credential that
-        // is rotated.
-        let caller = match &self.caller {
-            Some(caller) if !self.is_webhook() => caller,
-            _ => return self.keys_by_request(by_credential),
-        };
-
-        let by_client = self.key(Caller::write_sender_with_token_ids);
-        let passed = PassedValues::of(self);
-        let tenant = passed.of_caller(caller, self);
-
-        // `by_client` is also looked up for callers with a tenant, as their former key. So no caller
-        // of a route that has tenants may store a message under it.
-        let has_tenants = !tenant.is_empty() || passed.may_have_more();
-        if !has_tenants && !caller.proofs.iter().any(Proof::is_token_without_subject) {
-            return SenderKeys::same(by_client, by_credential);
+        let values = PassedValues::of(self).values(self);
+        let mut proofs = self.caller.iter().flat_map(|caller| &caller.proofs);
+        if values.is_empty() && !proofs.any(Proof::is_token_without_subject) {
+            return sender;
         }
 
-        SenderKeys {
-            current: with_tenant(self.key(Caller::write_sender), &tenant),
-            without_tenant: (!passed.is_shared_with_plain_caller(&tenant, caller))
-                .then_some(by_client),
-            by_credential,
+        let mut writer = KeyWriter::without_secret();
+        writer.add(sender.to_le_bytes());
+        for (name, value) in &values {
+            writer.add(name).add_optional(value.as_ref());
         }
-    }
-
-    /// Returns the keys of a sender whose tenant can only be in the request.
-    fn keys_by_request(&self, of_route: u128) -> SenderKeys {
-        let passed = PassedValues::of(self);
-        let tenant = passed.of_request(self);
-        if tenant.is_empty() && !passed.may_have_more_headers() {
-            return SenderKeys::same(of_route, of_route);
-        }
-
-        SenderKeys {
-            current: with_tenant(of_route, &tenant),
-            without_tenant: Some(of_route),
-            by_credential: of_route,
-        }
+        writer.finish()
     }
 
     /// Hashes the route, the caller, and the caller's values that choose where the message goes.
-    fn key(&self, write_caller: fn(&Caller<'a>, &mut KeyWriter)) -> u128 {
+    fn route_and_caller(&self, write_caller: fn(&Caller<'a>, &mut KeyWriter)) -> u128 {
         let mut writer = KeyWriter::without_secret();
         writer.add(self.route.id.as_str());
         if let Some(caller) = &self.caller {
@@ -110,25 +81,6 @@ impl<'a> MessageSender<'a> {
         }
 
         writer.finish()
-    }
-}
-
-fn with_tenant(sender: u128, tenant: &BTreeMap<String, Option<Vec<u8>>>) -> u128 {
-    let mut writer = KeyWriter::without_secret();
-    writer.add(sender.to_le_bytes());
-    for (name, value) in tenant {
-        writer.add(name).add_optional(value.as_ref());
-    }
-    writer.finish()
-}
-
-impl SenderKeys {
-    fn same(current: u128, by_credential: u128) -> Self {
-        Self {
-            current,
-            without_tenant: None,
-            by_credential,
-        }
     }
 }
 
@@ -154,14 +106,6 @@ impl Caller<'_> {
             } else {
                 proof.write_lasting_id(writer);
             }
-        }
-    }
-
-    /// As [`Self::write_sender`], but a token without a subject is written with its `jti`.
-    fn write_sender_with_token_ids(&self, writer: &mut KeyWriter) {
-        self.write_client(writer);
-        for proof in &self.proofs {
-            proof.write_lasting_id(writer);
         }
     }
 }

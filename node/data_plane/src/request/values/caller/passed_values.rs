@@ -1,15 +1,11 @@
-//! Finds the values of a caller that a route tells its endpoint, and that may name a tenant.
+//! Finds the values of a request that a route with a queue tells its endpoint.
 //!
-//! Nothing says which claim is a tenant. So every passed value counts, except for those that are
-//! known to describe the person, or to change when a credential is renewed. A wrong guess in this
-//! direction delivers a message twice; in the other it would lose one.
+//! Nothing says which of them is a tenant. So all count, except for those that are made for each
+//! request or token, and those in `enqueue.ignore_headers`. A value too many delivers a retry
+//! twice, and one too few would lose a message.
 
-use super::{
-    Caller, MessageSender,
-    tenant_headers::{
-        callers_header_may_name_tenant, is_lasting_credential, may_name_tenant, speaks_of_tenant,
-    },
-};
+use super::MessageSender;
+use crate::protocol::known_headers::is_of_transit;
 use crate::request::values::cookies::cookies;
 use actors::credentials::{
     api_keys::strip_bearer,
@@ -17,67 +13,61 @@ use actors::credentials::{
     identity::{Credential, Identity},
     token_verifier::introspection::unverified_claims,
 };
-use config::{AuthMethod, ExternalAuthProtocol, SentValue};
 use config::{
-    BodyStep, BodyTemplate, CertificateField, HeaderEditValue, Input, JsonSetValue,
-    RequestVariable, ValueTemplate, ValueTemplatePart,
+    BodyStep, BodyTemplate, CertificateField, HeaderEditValue, HostPattern, Input, JsonSetValue,
+    RequestVariable, SentValue, ValueTemplate, ValueTemplatePart,
 };
 use http::{HeaderMap, HeaderName};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
-/// The claims that differ between two tokens of one caller.
+/// The claims that describe a single token, by RFC 7519, RFC 8693 and OpenID Connect.
 #[rustfmt::skip]
 const CLAIMS_OF_TOKEN: &[&str] = &[
-    "jti", "iat", "nbf", "exp", "expires_in", "expires_at", "auth_time", "nonce", "at_hash",
-    "c_hash", "sid", "session_state", "origin_jti", "event_id", "uti", "rh", "aio", "xms_ftd",
-    "ipaddr", "clientHost", "clientAddress", "acr", "amr", "scope", "scp",
+    "jti", "iat", "nbf", "exp", "scope", "auth_time", "nonce", "at_hash", "c_hash", "sid", "acr",
+    "amr",
 ];
-
-/// The claims that say no more than the subject and its issuer do.
-#[rustfmt::skip]
-const CLAIMS_OF_SUBJECT: &[&str] = &[
-    "sub", "oid", "iss", "tid", "email", "email_verified", "name", "given_name", "family_name",
-    "nickname", "preferred_username", "username", "upn", "picture", "locale",
-];
-
-/// How the names of the values of a certificate begin.
-const OF_CERTIFICATE: &str = "certificate ";
 
 /// What a route passes on in headers, the query and the body.
 #[derive(Default)]
 pub(super) struct PassedValues<'a> {
     claims: BTreeSet<&'a str>,
-    /// Whether a template may read any claim.
-    has_all_claims: bool,
     certificate_fields: Vec<CertificateField>,
-    /// The delivered headers that may name a tenant.
+    /// The delivered headers.
     headers: BTreeSet<&'a str>,
-    /// The same for the caller's headers that a template reads. The route may remove them.
+    /// The caller's headers that a template reads. The route may remove them.
     read_headers: BTreeSet<&'a str>,
-    /// Whether an authoriser may set, or a template read, headers that the route does not name.
-    has_any_header: bool,
     read_cookies: BTreeSet<&'a str>,
     has_host: bool,
-    /// Whether the sender is anonymous or has only signed a webhook.
-    is_anonymous: bool,
 }
 
 impl<'a> PassedValues<'a> {
     pub(super) fn of(sender: &MessageSender<'a>) -> Self {
-        let request = &sender.route.request;
+        let (route, request) = (sender.route, &sender.route.request);
+
+        // The route stands for its only host, and an address is that of a node or a balancer.
+        let is_implied = matches!(route.matcher.host, HostPattern::Exact(_))
+            || sender
+                .host
+                .trim_matches(['[', ']'])
+                .parse::<IpAddr>()
+                .is_ok();
         let mut passed = Self {
-            is_anonymous: sender.caller.is_none() || sender.is_webhook(),
-            has_host: sender.route.matcher.names_several_hosts(),
+            has_host: route.matcher.names_several_hosts() || !is_implied,
             ..Self::default()
         };
 
         for (name, value) in request.headers.set.iter().chain(&request.headers.add) {
-            if let HeaderEditValue::Template { template, .. } = value {
+            if let HeaderEditValue::Template { template, .. } = value
+                && counts(name.as_str(), sender)
+            {
                 passed.add_template(template);
                 let parts = &template.0;
                 if parts.iter().any(is_chosen_by_caller) && !parts.iter().any(is_of_one_request) {
-                    passed.add_callers_header(name.as_str());
+                    passed.headers.insert(name.as_str());
                 }
             }
         }
@@ -85,20 +75,9 @@ impl<'a> PassedValues<'a> {
             passed.add_template(template);
         }
 
-        for name in sender
-            .route
-            .enqueue
-            .iter()
-            .flat_map(|enqueue| &enqueue.headers)
-        {
-            passed.add_callers_header(name.as_str());
-
-            // The caller's own credential is never stored, so this is another one.
-            if !passed.is_anonymous && is_lasting_credential(name.as_str()) {
-                passed.headers.insert(name.as_str());
-            }
-        }
-        passed.add_authorisers_headers(sender);
+        let listed = route.enqueue.iter().flat_map(|enqueue| &enqueue.headers);
+        let delivered = listed.chain(sender.set_by_services);
+        passed.headers.extend(delivered.map(HeaderName::as_str));
 
         for step in &request.body {
             match step {
@@ -112,97 +91,35 @@ impl<'a> PassedValues<'a> {
             }
         }
 
+        passed.has_host |= passed.read_headers.remove("host");
+        passed.headers.retain(|name| counts(name, sender));
+        passed.read_headers.retain(|name| counts(name, sender));
+        passed.claims.retain(|name| !CLAIMS_OF_TOKEN.contains(name));
         passed
     }
 
     fn add_body_template(&mut self, template: &'a BodyTemplate, sender: &MessageSender<'a>) {
-        let reads = |variable| template.variables().any(|name| name == variable);
-        self.has_all_claims |= reads("claim");
-        self.has_host |= reads("host");
+        self.has_host |= template.variables().any(|name| name == "host");
 
-        for read in template.read_headers() {
-            if let Some(name) = read {
-                self.add_read_header(name);
-                continue;
-            }
+        let all_headers = || sender.sent_headers.keys().map(HeaderName::as_str).collect();
+        let headers = template.read_members("headers");
+        self.read_headers
+            .extend(headers.unwrap_or_else(all_headers));
 
-            self.has_any_header = true;
-            for name in sender.sent_headers.keys().map(HeaderName::as_str) {
-                if speaks_of_tenant(name) {
-                    self.add_read_header(name);
-                }
-            }
-        }
-    }
-
-    fn add_read_header(&mut self, name: &'a str) {
-        if name == "host" {
-            self.has_host = true;
-        } else if self.counts_callers_header(name) {
-            self.read_headers.insert(name);
-        }
-    }
-
-    fn add_authorisers_headers(&mut self, sender: &MessageSender<'a>) {
-        let mut names: Vec<&HeaderName> = sender.set_by_authorisers.iter().collect();
-        for provider in &sender.route.providers {
-            if let AuthMethod::External(policy) = &provider.method {
-                names.extend(&policy.endpoint_headers);
-                self.has_any_header |= matches!(
-                    policy.protocol,
-                    ExternalAuthProtocol::Grpc | ExternalAuthProtocol::Opa
-                );
-            }
-        }
-
-        let names = names.into_iter().map(HeaderName::as_str);
-        self.headers
-            .extend(names.filter(|name| may_name_tenant(name)));
-    }
-
-    fn add_callers_header(&mut self, name: &'a str) {
-        if self.counts_callers_header(name) {
-            self.headers.insert(name);
-        }
+        let identities = sender.caller.iter().map(|caller| caller.identity);
+        let all_claims = identities.flat_map(|it| it.claims.members().keys());
+        let claims = template.read_members("claim");
+        self.claims
+            .extend(claims.unwrap_or_else(|| all_claims.map(String::as_str).collect()));
     }
 
     fn add_sent(&mut self, sent: &'a SentValue) {
         match sent {
-            SentValue::Header(name) => self.add_read_header(name),
-            SentValue::Cookie(name) if self.counts_callers_header(name) => {
-                self.read_cookies.insert(name);
-            }
+            SentValue::Header(name) => _ = self.read_headers.insert(name),
+            SentValue::Cookie(name) => _ = self.read_cookies.insert(name),
             // The query is in the fingerprint.
             _ => {}
         }
-    }
-
-    fn counts_callers_header(&self, name: &str) -> bool {
-        callers_header_may_name_tenant(name, self.is_anonymous)
-    }
-
-    /// Whether other callers of the route may have values, although this one has none.
-    pub(super) fn may_have_more(&self) -> bool {
-        self.has_all_claims || self.has_any_header
-    }
-
-    /// The same for senders without claims.
-    pub(super) fn may_have_more_headers(&self) -> bool {
-        self.has_any_header
-    }
-
-    /// Whether a caller with these `values` has its former key in common with one that has no
-    /// values, and still stores its messages under that key. That is so if they are all names in a
-    /// certificate, since another certificate may have the client's name in their place.
-    pub(super) fn is_shared_with_plain_caller(
-        &self,
-        values: &BTreeMap<String, Option<Vec<u8>>>,
-        caller: &Caller<'_>,
-    ) -> bool {
-        !self.may_have_more()
-            && matches!(caller.identity.credential, Credential::Certificate(_))
-            && !self.certificate_fields.contains(&CertificateField::Issuer)
-            && values.keys().all(|name| name.starts_with(OF_CERTIFICATE))
     }
 
     fn add_template(&mut self, template: &'a ValueTemplate) {
@@ -249,35 +166,9 @@ impl<'a> PassedValues<'a> {
         }
     }
 
-    /// Returns the caller's values by name. One that it lacks is listed too, because that sets it
-    /// apart from a caller that has it.
-    pub(super) fn of_caller(
-        &self,
-        caller: &Caller<'_>,
-        sender: &MessageSender<'_>,
-    ) -> BTreeMap<String, Option<Vec<u8>>> {
-        let identity = caller.identity;
-        let mut values = self.of_request(sender);
-        for name in self.claim_names(identity) {
-            let value = identity.claims.get(name).map(|it| claim_text(it).into());
-            values.insert(format!("claim {name}"), value);
-        }
-
-        for field in &self.certificate_fields {
-            if identity.certificate.is_some() && outlasts_renewal(*field, identity) {
-                let value = identity.certificate_field(*field).map(Vec::from);
-                values.insert(format!("{OF_CERTIFICATE}{}", *field as u8), value);
-            }
-        }
-
-        values
-    }
-
-    /// Returns those of the values that are not of a credential.
-    pub(super) fn of_request(
-        &self,
-        sender: &MessageSender<'_>,
-    ) -> BTreeMap<String, Option<Vec<u8>>> {
+    /// Returns the values by name. One that the request lacks is listed too, because that sets it
+    /// apart from a request that has it.
+    pub(super) fn values(&self, sender: &MessageSender<'_>) -> BTreeMap<String, Option<Vec<u8>>> {
         let mut values = BTreeMap::new();
         for name in &self.headers {
             values.insert(format!("header {name}"), joined(sender.headers, name));
@@ -293,21 +184,33 @@ impl<'a> PassedValues<'a> {
             values.insert(format!("cookie {name}"), value.map(lasting_value));
         }
 
+        let Some(identity) = sender.caller.as_ref().map(|caller| caller.identity) else {
+            return values;
+        };
+        for name in self.claims.iter().filter(|_| !identity.claims.is_empty()) {
+            let value = identity.claims.get(name).map(|it| claim_text(it).into());
+            values.insert(format!("claim {name}"), value);
+        }
+        for field in &self.certificate_fields {
+            if identity.certificate.is_some() && outlasts_renewal(*field, identity) {
+                let value = identity.certificate_field(*field).map(Vec::from);
+                values.insert(format!("certificate {}", *field as u8), value);
+            }
+        }
+
         values
     }
+}
 
-    fn claim_names<'n>(&'n self, identity: &'n Identity) -> Vec<&'n str> {
-        if identity.claims.is_empty() {
-            return Vec::new();
-        }
+/// Whether two requests that differ in this header are two messages. The caller's own credential
+/// may be renewed between them.
+fn counts(header: &str, sender: &MessageSender<'_>) -> bool {
+    let route = sender.route;
+    let mut ignored = route.enqueue.iter().flat_map(|it| &it.ignore_headers);
 
-        let mut names: Vec<&str> = self.claims.iter().copied().collect();
-        if self.has_all_claims {
-            names.extend(identity.claims.members().keys().map(String::as_str));
-        }
-        names.retain(|name| !CLAIMS_OF_TOKEN.contains(name) && !CLAIMS_OF_SUBJECT.contains(name));
-        names
-    }
+    !is_of_transit(header)
+        && !ignored.any(|name| name == header)
+        && !route.providers.iter().any(|it| it.header == header)
 }
 
 /// Returns the claims that the caller's next token will have, too, in the order of their names.

@@ -94,6 +94,7 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         headers: names(headers),
         claims: vec!["tenant_id".into(), "realm.roles".into()],
         redact: names(redact),
+        show_query: Vec::new(),
         credential_parameters: Vec::new(),
         format: None,
     };

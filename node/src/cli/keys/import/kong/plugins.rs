@@ -5,28 +5,19 @@ use config::networks::{self, NETWORKS_MAX};
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Name fragments that identify Kong plugins which refuse requests by sender or content.
-/// Third-party plugins have similar names.
-const RESTRICTING: &[&str] = &[
-    "restrict",
-    "terminat",
-    "block",
-    "deny",
-    "allow",
-    "whitelist",
-    "blacklist",
-    "acl",
-    "ace",
-    "opa",
-    "auth",
-    "bot",
-    "geoip",
-    "validat",
-    "protection",
-    "guard",
-    "firewall",
-    "redirect",
-    "mocking",
+/// Kong's own plugins that admit every consumer. Any other plugin may refuse one.
+#[rustfmt::skip]
+const HARMLESS: &[&str] = &[
+    "rate-limiting", "rate-limiting-advanced", "response-ratelimiting", "ai-rate-limiting-advanced",
+    "graphql-rate-limiting-advanced", "request-size-limiting", "request-transformer",
+    "request-transformer-advanced", "response-transformer", "response-transformer-advanced",
+    "route-transformer-advanced", "exit-transformer", "jq", "correlation-id", "cors", "proxy-cache",
+    "proxy-cache-advanced", "graphql-proxy-cache-advanced", "file-log", "http-log", "tcp-log",
+    "udp-log", "syslog", "loggly", "kafka-log", "statsd", "statsd-advanced", "datadog",
+    "prometheus", "zipkin", "opentelemetry", "grpc-gateway", "grpc-web", "aws-lambda",
+    "azure-functions", "route-by-header", "canary", "forward-proxy", "upstream-timeout", "ai-proxy",
+    "ai-proxy-advanced", "ai-prompt-decorator", "ai-request-transformer", "ai-response-transformer",
+    "ai-semantic-cache",
 ];
 
 /// The restrictions that Kong plugins put on the API keys of a consumer or a consumer group.
@@ -113,7 +104,7 @@ impl<'a> Plugin<'a> {
         let state = match name {
             // It then ends only requests that ask for it, which people use for debugging.
             "request-termination" if self.setting("trigger").is_string() => return None,
-            _ if !is_restricting(name) => return None,
+            _ if HARMLESS.contains(&name) => return None,
             _ if self.is_partial => KeyState::Restricted(format!(
                 "Kong applies `{name}` to only some of this consumer's requests, but API key \
                  restrictions apply to every request"
@@ -127,7 +118,7 @@ impl<'a> Plugin<'a> {
                 return Some(restrictions);
             }
             _ => KeyState::Restricted(format!(
-                "Kong restricts this consumer with the `{name}` plugin, which cannot be imported"
+                "Kong may restrict this consumer with the `{name}` plugin, which cannot be imported"
             )),
         };
 
@@ -180,16 +171,4 @@ impl<'a> Plugin<'a> {
             &self.config[name]
         }
     }
-}
-
-fn is_restricting(name: &str) -> bool {
-    name.split(['-', '_']).any(|word| {
-        RESTRICTING.iter().any(|part| {
-            if part.len() > 3 {
-                word.contains(part)
-            } else {
-                word == *part
-            }
-        })
-    })
 }

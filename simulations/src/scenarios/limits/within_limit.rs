@@ -15,7 +15,7 @@ use config::Rate;
 use std::time::Duration;
 
 /// Rates per second, each with its burst.
-const LIMITS: [(u64, u64); 7] = [
+const LIMITS: [(u64, u64); 9] = [
     (100, 100),
     (100, 20),
     (30, 30),
@@ -23,6 +23,8 @@ const LIMITS: [(u64, u64); 7] = [
     (10, 10),
     (10, 100),
     (2, 10),
+    (2, 2),
+    (3, 3),
 ];
 
 /// Rates whose bursts the callers use up, because little is refilled during a trial.
@@ -32,6 +34,10 @@ const SLOW_LIMITS: [(Rate, u64); 4] = [
     (per_minute(120), 120),
     (per_hour(300), 300),
 ];
+
+/// A node rounds the time for a token up to its ticks. With a rate such as 3/s, it lacks a
+/// few nanoseconds for a request in the very millisecond in which the token is complete.
+const ROUNDED_RATE: f64 = 0.999_99;
 
 const CALLERS: usize = 6;
 
@@ -149,7 +155,7 @@ impl Trial {
         });
 
         let usable_rate = Rate {
-            per: rate.per.div_f64(usable),
+            per: rate.per.div_f64(usable * ROUNDED_RATE),
             ..rate
         };
         let usable_burst = (burst as f64 * usable) as u64;

@@ -183,7 +183,7 @@ service:
 #   allow, deny, limit   lists, as in [[tunnel]]; default: those of [defaults]. Its `auth` does not apply
 #   acceptProxyProtocol  networks of the load balancers that send a PROXY header
 #   sendProxyProtocol    v1 or v2: the PROXY header that the Service's pods get
-#   targetPort           the port in shoal's pods; default: 10000 for the first entry, 10001 for the second, and so on
+#   targetPort           the port in shoal's pods; default: the one that running pods have, else `port`, plus 21000 if it is below 1024 or shoal's own
 #   - {port: 5432, service: "db/postgres:5432", allow: [10.0.0.0/8]}
 tcpPorts: []
 

@@ -937,3 +937,34 @@ async fn queues_on_disk_need_volumes_and_those_in_brokers_can_add_pods() {
         assert!(refusal.contains(said), "{mistake}: {refusal}");
     }
 }
+
+#[tokio::test]
+async fn an_upgrade_moves_no_tcp_port_and_autoscaling_starts_from_the_running_pods() {
+    let cluster = KubernetesCluster::start().await;
+    let ports_and_replicas = async |values: &str| {
+        let upgrade = [
+            "upgrade",
+            "--install",
+            "shoal",
+            CHART,
+            "--no-hooks",
+            "--values=-",
+        ];
+        let values = format!("{{region: eu, endpointNamespaces: [default], {values}}}");
+        printed(&cluster.run("helm", &upgrade, &values).await);
+
+        let path = "/apis/apps/v1/namespaces/default/statefulsets/shoal";
+        let spec = &cluster.send("GET", path, &serde_json::Value::Null).await["spec"];
+        let ports = &spec["template"]["spec"]["containers"][0]["ports"];
+        let port = |position: usize| &ports[position]["containerPort"];
+        format!("{} {} {}", port(1), port(2), spec["replicas"])
+    };
+
+    // Releases of 0.6.0 have given the first entry this port.
+    let old = "replicas: 6, tcpPorts: [{port: 5432, service: 'default/db:1', targetPort: 10000}]";
+    assert_eq!(ports_and_replicas(old).await, "10000 8081 6");
+
+    let new = "autoscaling: {enabled: true}, tcpPorts: [{port: 22, service: 'default/ssh:1'}, \
+               {port: 5432, service: 'default/db:1'}]";
+    assert_eq!(ports_and_replicas(new).await, "21022 10000 6");
+}

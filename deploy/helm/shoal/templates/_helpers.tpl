@@ -15,6 +15,16 @@
 {{- if (.Values.documents).enabled }}yes{{ end -}}
 {{- end }}
 
+{{- /* The release's StatefulSet or Deployment as JSON. It is empty at the installation, and without a cluster. */}}
+{{- define "shoal.runningWorkload" -}}
+{{- $found := dict }}
+{{- if .Release.IsUpgrade }}
+{{- $kinds := ternary (list "Deployment" "StatefulSet") (list "StatefulSet" "Deployment") .Values.persistence.enabled }}
+{{- range $kinds }}{{ $found = lookup "apps/v1" . $.Release.Namespace (include "shoal.fullname" $) | default $found }}{{ end }}
+{{- end }}
+{{- toJson $found }}
+{{- end }}
+
 {{- /* Not empty if pods with and without volumes run side by side, so that the new ones get the API keys. By default that is so while the
 old kind exists, and no pod of the new one is ready. */}}
 {{- define "shoal.isHandingOver" -}}

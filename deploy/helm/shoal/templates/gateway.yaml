@@ -18,6 +18,11 @@ metadata:
 spec:
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicas }}
+  {{- else }}
+  {{- /* Without the field, Kubernetes would go down to one pod before the autoscaler takes over. */}}
+  {{- with dig "spec" "replicas" 0 (include "shoal.runningWorkload" . | fromJson) }}
+  replicas: {{ int . }}
+  {{- end }}
   {{- end }}
   selector:
     matchLabels:
@@ -77,8 +82,8 @@ spec:
             {{- if include "shoal.hasHttps" . }}
             - {name: https, containerPort: 8443}
             {{- end }}
-            {{- range $position, $entry := .Values.tcpPorts }}
-            - {name: tcp-{{ int .port }}, containerPort: {{ include "shoal.tcpTarget" (list $position $entry) }}}
+            {{- range $entry := .Values.tcpPorts }}
+            - {name: tcp-{{ int .port }}, containerPort: {{ include "shoal.tcpTarget" (list $ $entry) }}}
             {{- end }}
             - {name: internal, containerPort: 8081}
             - {name: peers, containerPort: 7900}

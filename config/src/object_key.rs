@@ -54,6 +54,8 @@ pub enum ObjectKind {
     ReferenceGrant,
     #[strum(serialize = "BackendTLSPolicy")]
     BackendTlsPolicy,
+    /// Read only for its defaults, and only if an object has a field that shoal does not know.
+    CustomResourceDefinition,
     /// A Kubernetes Event. shoal only writes Events and never reads them.
     Event,
 }
@@ -72,6 +74,7 @@ impl ObjectKind {
             Self::Namespace | Self::Service | Self::Secret | Self::ConfigMap | Self::Event => "v1",
             Self::EndpointSlice => "discovery.k8s.io/v1",
             Self::Ingress => "networking.k8s.io/v1",
+            Self::CustomResourceDefinition => "apiextensions.k8s.io/v1",
             Self::GatewayClass
             | Self::Gateway
             | Self::ListenerSet
@@ -116,6 +119,7 @@ impl ObjectKind {
             Self::TcpRoute => "tcproutes",
             Self::ReferenceGrant => "referencegrants",
             Self::BackendTlsPolicy => "backendtlspolicies",
+            Self::CustomResourceDefinition => "customresourcedefinitions",
             Self::Event => "events",
         }
     }
@@ -124,6 +128,18 @@ impl ObjectKind {
     /// installed.
     pub fn is_custom(self) -> bool {
         self.api_version().starts_with(GATEWAY_GROUP)
+    }
+
+    /// Returns the CRD of a custom kind.
+    pub fn definition(self) -> Option<ObjectKey> {
+        let name = format!("{}.{GATEWAY_GROUP}", self.plural());
+        self.is_custom()
+            .then(|| ObjectKey::new(Self::CustomResourceDefinition, "", &name))
+    }
+
+    /// Whether shoal serves all else if the API server does not let it list this kind.
+    pub fn is_optional(self) -> bool {
+        self.is_tunnel_route() || self == Self::CustomResourceDefinition
     }
 
     /// Whether every installation of Gateway API has this kind.
@@ -136,10 +152,13 @@ impl ObjectKind {
         matches!(self, Self::TlsRoute | Self::TcpRoute)
     }
 
-    /// Whether the kind is Secret or ConfigMap. Only their names are watched; their data is fetched
-    /// when another object names them.
+    /// Whether only the names of this kind's objects are watched. Their data is fetched when another
+    /// object needs it.
     pub fn has_data(self) -> bool {
-        matches!(self, Self::Secret | Self::ConfigMap)
+        matches!(
+            self,
+            Self::Secret | Self::ConfigMap | Self::CustomResourceDefinition
+        )
     }
 
     /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if
@@ -160,7 +179,10 @@ impl ObjectKind {
     }
 
     fn has_namespace(self) -> bool {
-        !matches!(self, Self::Namespace | Self::GatewayClass)
+        !matches!(
+            self,
+            Self::Namespace | Self::GatewayClass | Self::CustomResourceDefinition
+        )
     }
 }
 
@@ -283,13 +305,14 @@ impl WatchedObjects {
         let is_watched = |kind: &ObjectKind| match kind {
             ObjectKind::Event => false,
             ObjectKind::Ingress => settings.ingress.is_some(),
+            ObjectKind::CustomResourceDefinition => settings.gateway.is_some(),
             kind => !kind.is_custom() || settings.gateway.is_some(),
         };
 
         let mut collections = Vec::new();
         for kind in ObjectKind::VARIANTS.iter().copied().filter(is_watched) {
             match &settings.secret_namespaces[..] {
-                namespaces @ [_, ..] if kind.has_data() => {
+                namespaces @ [_, ..] if kind.has_data() && kind.has_namespace() => {
                     collections.extend(namespaces.iter().map(|it| (kind, Arc::clone(it))))
                 }
                 _ => collections.push((kind, Arc::default())),

@@ -33,6 +33,7 @@ pub struct ParsedMatch {
     pub(crate) path: PathPattern,
     /// Set in the match that stands for a tunnel.
     pub(crate) tunnel: Option<crate::TunnelKind>,
+    pub(crate) handshake: Option<Arc<crate::TunnelHandshake>>,
 }
 
 pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
@@ -80,6 +81,7 @@ pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
         host: parse_host(&target[..slash]).map_err(|error| error.shifted(offset))?,
         path: parse_path(&target[slash..]).map_err(|error| error.shifted(offset + slash))?,
         tunnel: None,
+        handshake: None,
     })
 }
 

@@ -21,7 +21,7 @@ const IS_PLANTED: bool = false;
 const NO_MISTAKE: &str = "none";
 
 /// Scenarios that are tried for each mistake, the fastest first.
-const SCENARIOS: [&str; 17] = [
+const SCENARIOS: [&str; 18] = [
     "smoke",
     "within-limit",
     "upstreams",
@@ -32,6 +32,7 @@ const SCENARIOS: [&str; 17] = [
     "stampede",
     "queue",
     "partition",
+    "keys",
     "written-alone",
     "reloads",
     "lower-limits",

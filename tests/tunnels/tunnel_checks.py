@@ -138,6 +138,50 @@ def postgres(rig: Rig) -> None:
     rig.wait_for_log(1, proto="TCP", host="db.shoal.test")
 
 
+def postgres_by_name(rig: Rig) -> None:
+    """Two servers share a port: one has its own TLS, and shoal terminates that of the other, with and without TLS behind it."""
+    port = rig.port()
+    rig.certificate("postgres", "DNS:*.shoal.test")
+    first, second = servers.start_postgres(rig), servers.start_postgres(rig, "second")
+    ways = {
+        "passed": (f"tcp://127.0.0.1:{first}", "passthrough = true", f"{first}|t"),
+        "plain": (f"tcp://127.0.0.1:{second}", "", f"{second}|f"),
+        "again": (f"tls://127.0.0.1:{second}", "", f"{second}|t"),
+    }
+    tables = f'[listen.main]\nbind = "127.0.0.1:{port}"\ntls = {{ cert = "postgres.pem", key = "postgres.key" }}\n'
+    for name, (endpoint, keys, _) in ways.items():
+        tls = 'tls = { ca = "postgres.pem", server_name = "db.shoal.test" }' if name == "again" else ""
+        tables += f'[service.{name}]\nendpoints = ["{endpoint}"]\n{tls}\n'
+        tables += f'[[tunnel]]\nlisten = "main"\nhost = "{name}.shoal.test"\nservice = "{name}"\nstarttls = "postgres"\n{keys}\n'
+    rig.start_shoal(tables)
+
+    psql = [program(rig, "bin/psql"), "--no-psqlrc", "--no-align", "--tuples-only"]
+    environment = {"PGPASSWORD": PASSWORD, "PGSSLCERTMODE": "disable", "PGSSLROOTCERT": "postgres.pem"}
+    for name, (*_, expected) in ways.items():
+        for start in ("postgres", "direct"):
+            login = f"host={name}.shoal.test hostaddr=127.0.0.1 port={port} user={USER} dbname=postgres gssencmode=disable"
+            session = rig.client(*psql, f"{login} sslmode=verify-full sslnegotiation={start}", **environment)
+            same(session.ask("SELECT inet_server_port(), ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid();"), expected)
+
+
+def grpc(rig: Rig) -> None:
+    """gRPC's libraries insist on `h2` by ALPN, as a client and as a server."""
+    rig.certificate("shoal", "IP:127.0.0.1")
+    echo = [rig.installed("grpc/bin/python"), Path(__file__).resolve().with_name("grpc_echo.py")]
+    ports, tables = [], ""
+    for scheme, certificate in ("tcp", ""), ("tls", "shoal"):
+        port, endpoint = rig.port(), rig.port()
+        rig.start(f"grpc-{scheme}", [*echo, "serve", endpoint, certificate], endpoint)
+        trust = '\ntls.ca = "shoal.pem"' if certificate else ""
+        table = TUNNEL.format(name=scheme, port=port, endpoint=endpoint, listener=TLS, tunnel='alpn = ["h2"]')
+        tables += table.replace(f'tcp://127.0.0.1:{endpoint}"]', f'{scheme}://127.0.0.1:{endpoint}"]{trust}')
+        ports.append(port)
+
+    rig.start_shoal(tables)
+    for port in ports:
+        same(rig.client(*echo, "call", port, "shoal").finish(), "hello\n")
+
+
 def mariadb(rig: Rig) -> None:
     port = rig.port()
     rig.start_shoal(tunnel_to(servers.start_mariadb(rig), port))
@@ -186,7 +230,7 @@ def chromium(rig: Rig) -> None:
 
 
 def main() -> None:
-    checks = {check.__name__: check for check in (mosquitto, sshd, postgres, mariadb, chromium)}
+    checks = {check.__name__: check for check in (mosquitto, sshd, postgres, postgres_by_name, grpc, mariadb, chromium)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("shoal", type=Path)
     parser.add_argument("programs", type=Path, help="the folder in which `.ci/run peers` has linked them")

@@ -107,7 +107,7 @@ def postgres_sandbox(rig: Rig, folder: Path) -> list[object]:
     return [*words, *own_folder, "setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
 
 
-def start_postgres(rig: Rig) -> int:
+def start_postgres(rig: Rig, title: str = "postgres") -> int:
     """Presents the certificate `postgres` of the rig."""
     port: int = rig.port()
     folder = Path(rig.enter_context(tempfile.TemporaryDirectory(prefix="shoal-postgres-")))
@@ -120,7 +120,7 @@ def start_postgres(rig: Rig) -> int:
     login = [f"--username={USER}", "--auth=password", "--pwfile=password"]
     rig.run(*inside, programs / "initdb", "--no-sync", "--no-locale", *login, data, TZ="GMT")
     (data / "postgresql.conf").write_text(POSTGRES.format(port=port))
-    rig.start("postgres", [*inside, programs / "postgres", "-D", data], port)
+    rig.start(title, [*inside, programs / "postgres", "-D", data], port)
 
     until("PostgreSQL accepts logins", lambda: "ready" in (data / "postmaster.pid").read_text().split())
     return port

@@ -166,6 +166,7 @@ mod tests {
             budget_min,
             backoff_min,
             backoff_max,
+            same_endpoint: false,
         }
     }
 

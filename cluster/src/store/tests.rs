@@ -807,6 +807,7 @@ impl KeyValueStore for Slow {
         written.extend(
             changes
                 .iter()
+                .filter(|(name, _)| *name == SEED)
                 .filter_map(|(_, content)| Some(content.as_ref()?[CHECKSUM..].to_vec())),
         );
 

@@ -1,10 +1,11 @@
 //! Compiles an OpenAPI document into operations, each with the schemas of its parameters and its
 //! request body.
 //!
-//! Parts that cannot be validated are skipped, and listed in their operation. `schemas` converts
-//! the document's schemas to JSON Schema, `paths` finds the operation for a request, and
+//! `fields` refuses what shoal does not understand. Valid parts that cannot be validated are skipped,
+//! and listed in their operation. `schemas` converts the document's schemas to JSON Schema, `paths` finds the operation for a request, and
 //! `parameters` describes how parameter values are parsed.
 
+mod fields;
 mod parameters;
 mod paths;
 mod schemas;
@@ -20,7 +21,7 @@ use super::{
 use crate::names::route_id_from_match;
 use http::Method;
 use paths::PathTree;
-use schemas::SchemaCompiler;
+use schemas::{MALFORMED, SchemaCompiler};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::{collections::HashSet, fmt, sync::Arc};
@@ -147,6 +148,9 @@ impl ApiDocument {
             });
         }
 
+        fields::check(root)
+            .map_err(|error| (format!("in `{file}`: {}", error.message), error.help))?;
+
         let server_path = server_urls(root)
             .next()
             .map(|url| split_url(&url).1.to_string())
@@ -206,6 +210,13 @@ impl ApiDocument {
                 format!("in `{file}`: {gap}"),
                 "remove `unevaluatedProperties` from types that refer to each other, or shorten the \
  chain of references",
+            ));
+        }
+        if let Some(gap) = gaps.clone().find(|gap| gap.contains(MALFORMED)) {
+            return Err((
+                format!("in `{file}`: {gap}"),
+                "use JSON Schema's types, such as `integer`; write numbers and booleans without \
+                 quotes, and list required properties in the object's `required`",
             ));
         }
         if let Some(gap) = gaps.find(|gap| gap.contains(UNRESOLVED)) {

@@ -283,12 +283,14 @@ impl BodyTemplate {
         // The library's own detail may quote a value.
         let failed = error.range().and_then(|range| source.get(range));
         let has = |filter| failed.is_some_and(|text| text.contains(filter));
-        let expression = failed
-            .filter(|_| ![nesting::STORED, strictness::COMPARED].into_iter().any(has))
-            .unwrap_or("a value")
-            .trim_start_matches('.');
+        let expression = match failed {
+            Some(text) if !has(nesting::STORED) && !has(strictness::COMPARED) => {
+                text.trim_start_matches('.')
+            }
+            _ => "a value",
+        };
         let what = match error.kind() {
-            _ if has(strictness::PRESENT) => "the list of a loop is missing".into(),
+            _ if has(strictness::PRESENT) => "the list of a loop is missing, or is text".into(),
             ErrorKind::UndefinedError => format!("`{expression}` is missing"),
             _ if has(strictness::COMPARED) => {
                 "a string is compared with a number or a boolean".into()

@@ -23,6 +23,8 @@ pub fn yaml_options(length: usize) -> serde_saphyr::Options {
         budget: serde_saphyr::budget! {
             max_events: 2 * values,
             max_nodes: values,
+            max_documents: values,
+            max_anchors: values,
             max_aliases: values,
             max_merge_keys: values,
             max_total_scalar_bytes: length + ALIASED_BYTES_MAX,

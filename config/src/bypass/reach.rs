@@ -230,7 +230,7 @@ impl<'g> Sender<'g> {
                 HostPattern::Any
             },
             path,
-            headers: Vec::new(),
+            headers: Box::default(),
             query: Box::default(),
             path_regex: if has_callers_path {
                 asked.path_regex.clone()

@@ -47,7 +47,7 @@ pub(super) fn matcher(
         methods: written.parsed.methods.clone(),
         host: written.parsed.host.clone(),
         path: written.parsed.path.clone(),
-        headers,
+        headers: Vec::into_boxed_slice(headers),
         query: table
             .query
             .0
@@ -63,6 +63,7 @@ pub(super) fn matcher(
         http_only_hosts: None,
         is_of_ingress: false,
         tunnel: written.parsed.tunnel,
+        handshake: written.parsed.handshake.clone(),
     };
 
     check_matcher(&matcher, table, written.at, r);

@@ -563,7 +563,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
             rest_begins: None,
             groups: None,
         },
-        headers: Vec::new(),
+        headers: Box::default(),
         query: Box::default(),
         path_regex: None,
         priority: None,
@@ -571,6 +571,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         http_only_hosts: None,
         is_of_ingress: false,
         tunnel: None,
+        handshake: None,
     };
 
     let action = RouteAction::Forward(ForwardAction {

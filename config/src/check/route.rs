@@ -341,5 +341,8 @@ fn overridden_retry(base: &RetryPolicy, written: &RetryOverride) -> RetryPolicy 
         budget_min: base.budget_min,
         backoff_min: written.backoff_min.map_or(base.backoff_min, |min| min.0),
         backoff_max: written.backoff_max.map_or(base.backoff_max, |max| max.0),
+        same_endpoint: written
+            .same_endpoint
+            .map_or(base.same_endpoint, |is_on| is_on.value),
     }
 }

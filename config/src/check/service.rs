@@ -558,6 +558,7 @@ fn retry(table: &RetryTable, r: &mut ConfigReader<'_>) -> RetryPolicy {
         budget_min: table.budget_min.get(),
         backoff_min: table.backoff_min.0,
         backoff_max: table.backoff_max.0,
+        same_endpoint: table.same_endpoint.value,
     };
 
     let is_valid = table.meta.has_valid(&["backoff_min", "backoff_max"]);

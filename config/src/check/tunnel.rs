@@ -254,9 +254,16 @@ fn check_service(
         report(at, message, &help, r);
     }
 
-    let has_tls = service.endpoints.iter().any(|endpoint| endpoint.tls)
-        || service.pods.iter().any(|pods| pods.tls)
-        || service.discovery.srv.as_ref().is_some_and(|srv| srv.tls);
+    let has_tls = has_tls_endpoints(service);
+    if has_tls && service.health.is_some() && tunnel.matcher.starttls().is_some() {
+        let message = format!(
+            "the probes of service `{}` would begin with TLS, without asking for it as `starttls` does",
+            service.name
+        );
+        let help = "remove `health`; endpoints that fail connections are still ejected";
+        report(at, message, help, r);
+    }
+
     if kind == TunnelKind::Passthrough && has_tls {
         let message = format!(
             "service `{}` has TLS endpoints, so the caller's TLS would be encrypted a second time",
@@ -269,6 +276,12 @@ fn check_service(
             r,
         );
     }
+}
+
+fn has_tls_endpoints(service: &ServiceConfig) -> bool {
+    service.endpoints.iter().any(|endpoint| endpoint.tls)
+        || service.pods.iter().any(|pods| pods.tls)
+        || service.discovery.srv.as_ref().is_some_and(|srv| srv.tls)
 }
 
 /// Checks all tunnels against their listeners, and against the routes whose requests they take.
@@ -326,6 +339,25 @@ fn check_listener(
         let message = format!("`host` needs TLS, and listener `{name}` has none");
         let help = "set `passthrough = true`, add `tls` to the listener, or remove `host`";
         report(draft.at, message, help, r);
+    }
+
+    let sees_no_tls = kind == TunnelKind::Plain && listener.tls.is_none();
+    if sees_no_tls && draft.matcher.starttls().is_some() {
+        let message = format!("`starttls` needs TLS, and listener `{name}` has none");
+        let help = "set `passthrough = true`, add `tls` to the listener, or remove `starttls`";
+        report(draft.at, message, help, r);
+    } else if sees_no_tls
+        && !draft.matcher.alpn().is_empty()
+        && !tunnel.sides().any(|service| has_tls_endpoints(service))
+    {
+        let message =
+            format!("`alpn` needs TLS, and listener `{name}` and the endpoints have none");
+        report(
+            draft.at,
+            message,
+            "add `tls` to the listener, or remove `alpn`",
+            r,
+        );
     }
 
     if takes_all && answers_by_itself(listener) {

@@ -172,14 +172,39 @@ fn among<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
 }
 
 fn are_equal(one: &dyn Val, other: &dyn Val) -> Result<bool, ExecutionError> {
+    check_comparable(one, other)?;
+    Ok(one.equals(other))
+}
+
+/// Fails if a number or a boolean meets what XML has in its place: a string, or for an element with
+/// attributes or a repeated one, a map or a list.
+fn check_comparable(one: &dyn Val, other: &dyn Val) -> Result<(), ExecutionError> {
     let kinds = [one, other].map(|value| value.get_type().kind());
     let is_typed =
         |kind: &Kind| matches!(kind, Kind::Boolean | Kind::Int | Kind::UInt | Kind::Double);
-    if kinds.contains(&Kind::String) && kinds.iter().any(is_typed) {
+    let is_of_xml = |kind: &Kind| matches!(kind, Kind::String | Kind::Map | Kind::List);
+    if kinds.iter().any(is_of_xml) && kinds.iter().any(is_typed) {
         return Err(ExecutionError::function_error(EQUALS, ""));
     }
 
-    Ok(one.equals(other))
+    if let Some(one) = one
+        .downcast_ref::<CelOptional<'_>>()
+        .and_then(CelOptional::inner)
+        && let Some(other) = other
+            .downcast_ref::<CelOptional<'_>>()
+            .and_then(CelOptional::inner)
+    {
+        return check_comparable(one, other);
+    }
+    if let Some(one) = one.downcast_ref::<CelList<'_>>()
+        && let Some(other) = other.downcast_ref::<CelList<'_>>()
+    {
+        for (one, other) in one.inner().iter().zip(other.inner()) {
+            check_comparable(&**one, &**other)?;
+        }
+    }
+
+    Ok(())
 }
 
 static OWN_TYPE: Type = Type::new_unspecified_type("shoal");

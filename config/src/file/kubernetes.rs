@@ -57,7 +57,7 @@ section! {
         /// ports that are assigned to Gateway listeners.
         bind: OneOrMany<SocketAddr> = "0.0.0.0:20000",
         /// Networks whose connections to Gateway listeners must start with a PROXY protocol header.
-        /// Connections from other networks must not send one.
+        /// Connections from other networks are refused.
         proxy_protocol: SpannedList<IpNet> = [],
         /// Size limits and timeouts for requests and connections on Gateway listeners.
         bounds: BoundsTable = {},

@@ -28,7 +28,7 @@ section! {
         /// uses only the certificates of [Ingresses](from-ingress-nginx.md).
         tls: TlsChoice,
         /// Networks whose connections must start with a PROXY protocol header. Connections from
-        /// other networks must not send one.
+        /// other networks are refused.
         proxy_protocol: SpannedList<IpNet> = [],
         /// Built-in endpoints that the listener serves. `health`: `/livez`, `/readyz` and
         /// `/startupz`. `ratelimit`: `/ratelimit/status`, where callers with an API key see what is

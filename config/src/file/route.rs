@@ -410,5 +410,7 @@ section! {
         backoff_min: DurationOrZero,
         /// Maximum delay between retries. Overrides the service's value.
         backoff_max: DurationOrZero,
+        /// Once every endpoint has been tried, try them again. Overrides the service's value.
+        same_endpoint: bool,
     }
 }

@@ -253,6 +253,9 @@ section! {
         backoff_min: DurationOrZero = "25ms",
         /// Maximum delay between retries.
         backoff_max: DurationOrZero = "250ms",
+        /// Once every endpoint has been tried, try them again. For an endpoint that is itself a
+        /// load balancer.
+        same_endpoint: bool = false,
     }
 }
 

@@ -12,7 +12,8 @@ use super::{
     value_schema::ValueSchema,
 };
 use crate::{
-    HostPattern, KeyPart, Requirements, TunnelKind, pattern, problem::codes, source_text::Spanned,
+    HostPattern, KeyPart, Requirements, StartTls, TunnelHandshake, TunnelKind, pattern,
+    problem::codes, source_text::Spanned,
 };
 use ipnet::IpNet;
 use std::{sync::Arc, time::Duration};
@@ -20,6 +21,9 @@ use toml::de::{DeTable, DeValue};
 
 /// Each host takes as much memory as a route.
 const HOSTS_MAX: usize = 256;
+
+/// RFC 7301, section 3.1.
+const ALPN_NAME_MAX: usize = 255;
 
 section! {
     /// A tunnel: which connections it takes, and where they are relayed.
@@ -36,6 +40,12 @@ section! {
         /// Whether TLS is relayed without being decrypted, so that the endpoint presents its own
         /// certificate. Otherwise a listener with `tls` terminates it.
         passthrough: bool = false,
+        /// Protocols that callers may choose by ALPN where shoal terminates TLS, such as `"h2"` for
+        /// gRPC, the preferred one first. `tls://` endpoints are offered the chosen one.
+        alpn: SpannedList<SharedStr> = [],
+        /// The protocol in which callers ask for TLS before their handshake. Callers that begin with
+        /// TLS are taken too.
+        starttls: StartTls,
         /// Name of the service to which connections are relayed. A tunnel has either `service` or
         /// `split`.
         service: SharedStr,
@@ -171,11 +181,13 @@ fn matches(
     } else {
         TunnelKind::Plain
     };
+    let handshake = handshake(tunnel, r).map(Arc::new);
     let match_of = |host: &HostPattern, at| {
         let mut value = template.value.clone();
         value.text = Arc::from(format!("{start} {host}").trim_end());
         value.parsed.host = host.clone();
         value.parsed.tunnel = Some(kind);
+        value.parsed.handshake.clone_from(&handshake);
         Spanned { value, at }
     };
 
@@ -202,6 +214,34 @@ fn matches(
         first.value.list = list;
     }
     Some(first)
+}
+
+fn handshake(tunnel: &TunnelTable, r: &mut ConfigReader<'_>) -> Option<TunnelHandshake> {
+    let mut alpn: Vec<Arc<str>> = Vec::new();
+    for name in tunnel.alpn.iter() {
+        if !(1..=ALPN_NAME_MAX).contains(&name.value.len()) {
+            let message = format!("a name in `alpn` must have 1 to {ALPN_NAME_MAX} bytes");
+            r.problems
+                .error(codes::OUT_OF_RANGE, name.at, message)
+                .help("use a name such as \"h2\" or \"mqtt\"");
+        }
+        alpn.push(Arc::clone(&name.value));
+    }
+
+    if tunnel.passthrough.value && !alpn.is_empty() {
+        let message = "`alpn` has no effect with `passthrough`, where the endpoint chooses";
+        r.problems
+            .error(codes::NOT_FOR_TUNNELS, tunnel.alpn.at, message)
+            .help("remove `alpn`");
+    }
+
+    // PostgreSQL's clients insist on this name if they begin with TLS.
+    let starttls = tunnel.starttls.as_ref().map(|written| written.value);
+    if starttls == Some(StartTls::Postgres) && alpn.is_empty() && !tunnel.passthrough.value {
+        alpn.push("postgresql".into());
+    }
+
+    (starttls.is_some() || !alpn.is_empty()).then_some(TunnelHandshake { alpn, starttls })
 }
 
 /// Moves the keys that a tunnel has in common with a route.

@@ -13,8 +13,8 @@ use crate::{
     ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol, FixedVerdict, Importance,
     KeyPart, LimitHeaderFormat, LimitMode, LookupFailure, MissingKeyPolicy, ModelApi, OtlpProtocol,
     PartitionPolicy, ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding,
-    QueueKind, RegionTier, RequestDetail, SecretPlace, ShownPart, StrictScope, Strictness,
-    TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    QueueKind, RegionTier, RequestDetail, SecretPlace, ShownPart, StartTls, StrictScope,
+    Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     names::is_valid_name,
     pattern::parse_key_part,
@@ -156,6 +156,7 @@ words!(ProviderKind {
 words!(ClientNames { Records = "records", Separate = "separate" });
 words!(RequestDetail { Path = "path", Method = "method", ClientIp = "client_ip" });
 words!(CertificateNameKind { CommonName = "cn", Dns = "dns", Uri = "uri", Email = "email" });
+words!(StartTls { Postgres = "postgres" });
 words!(ProxyProtocolVersion { V1 = "v1", V2 = "v2" });
 words!(WebhookSender {
     GitHub = "github",

@@ -597,6 +597,7 @@ impl RouteMatcher {
             http_only_hosts: _,
             is_of_ingress: _,
             tunnel,
+            handshake,
         } = self;
         let headers = headers
             .iter()
@@ -627,6 +628,10 @@ impl RouteMatcher {
         }
         if let Some(kind) = tunnel {
             described["tunnel"] = json!({ "passthrough": *kind == crate::TunnelKind::Passthrough });
+        }
+        if let Some(handshake) = handshake {
+            described["tunnel"]["alpn"] = json!(handshake.alpn);
+            described["tunnel"]["starttls"] = json!(handshake.starttls);
         }
 
         described

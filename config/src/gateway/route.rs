@@ -29,7 +29,7 @@ pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
 pub(crate) use servers::Server;
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
-pub use tunnel::{TUNNEL_IDLE, TunnelKind};
+pub use tunnel::{StartTls, TUNNEL_IDLE, TunnelHandshake, TunnelKind};
 pub use written_keys::{AccessKey, AccessKeys, WrittenKeys};
 
 use crate::{
@@ -348,7 +348,7 @@ pub struct RouteMatcher {
     /// Whether the route takes a path although a stricter route has it in another letter case, or
     /// with a final slash added or removed.
     pub keeps_spellings: bool,
-    pub headers: Vec<(HeaderName, ValueMatch)>,
+    pub headers: Box<[(HeaderName, ValueMatch)]>,
     pub query: Box<[(Arc<str>, ValueMatch)]>,
     /// A regular expression that must match the whole normalised path.
     pub path_regex: Option<Box<regex::Regex>>,
@@ -366,6 +366,8 @@ pub struct RouteMatcher {
     pub is_of_ingress: bool,
     /// Set for a tunnel, which matches connections by listener and server name, and no request.
     pub tunnel: Option<TunnelKind>,
+    /// Set for a tunnel with `alpn` or `starttls`.
+    pub handshake: Option<Arc<TunnelHandshake>>,
 }
 
 /// All `match` entries of a route as written, and the position of the current entry among them.

@@ -197,6 +197,8 @@ pub struct RetryPolicy {
     pub backoff_min: Duration,
     #[serde(serialize_with = "super::serialize_duration")]
     pub backoff_max: Duration,
+    /// Whether endpoints that a request has tried get it again once no other is left.
+    pub same_endpoint: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize)]

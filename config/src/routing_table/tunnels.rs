@@ -17,6 +17,7 @@ pub struct ListenerTunnels {
     wildcards: ClaimsByName,
     leading: ClaimsByName,
     needs_hello: bool,
+    has_starttls: bool,
 }
 
 type ClaimsByName = HashMap<Arc<str>, Claims>;
@@ -56,6 +57,7 @@ pub(super) fn by_listener(routes: &[Arc<Route>]) -> HashMap<ListenerName, Listen
 impl ListenerTunnels {
     fn add_tunnel(&mut self, position: u32, tunnel: &Route) {
         let matcher = &tunnel.matcher;
+        self.has_starttls |= matcher.starttls().is_some();
         self.needs_hello |=
             !matcher.takes_whole_listener() || matcher.tunnel == Some(TunnelKind::Passthrough);
 
@@ -92,7 +94,12 @@ impl ListenerTunnels {
 
     /// Whether a ClientHello has to be read before a connection's tunnel is known.
     pub fn needs_hello(&self) -> bool {
-        self.needs_hello
+        self.needs_hello || self.has_starttls
+    }
+
+    /// Whether callers may ask for TLS before their ClientHello.
+    pub fn has_starttls(&self) -> bool {
+        self.has_starttls
     }
 
     /// `name` is in lower case without a trailing dot, and empty if the caller has sent none.

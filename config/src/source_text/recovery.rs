@@ -439,7 +439,7 @@ mod tests {
             &[
                 "1:4 missing value",
                 "2:2 key with no value, expected `=`",
-                "3:5 invalid value `nope`; strings must be quoted",
+                "3:5 invalid value; strings must be quoted",
                 "4:1 unquoted keys cannot be empty, expected letters, numbers, `-`, `_`",
             ],
             &["d = 1"],

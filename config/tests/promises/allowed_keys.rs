@@ -88,6 +88,8 @@ const PLAIN_KEYS: &str = "
     route.[].operations.*.response.xml.lists route.[].request.xml.lists route.[].response.xml.lists
     tokens.audience tokens.issuer tokens.path
     tunnel.[].allow tunnel.[].auth tunnel.[].auth.all tunnel.[].auth.any tunnel.[].auth.except tunnel.[].auth.optional
+    defaults.cache.ignore_headers lookup.*.cache.ignore_headers route.[].cache.ignore_headers route.[].enqueue.ignore_headers
+    route.[].operations.*.cache.ignore_headers tunnel.[].alpn
     tunnel.[].deny tunnel.[].host tunnel.[].id tunnel.[].limit tunnel.[].listen tunnel.[].require tunnel.[].scopes
     tunnel.[].scopes.any tunnel.[].service tunnel.[].split.[].service tunnel.[].sticky
     auth.*.client_key_id queue.*.credentials.client_key_id redis.credentials.client_key_id service.*.credentials.client_key_id

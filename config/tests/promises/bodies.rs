@@ -198,13 +198,13 @@ fn a_type_of_a_document_may_list_the_subtypes_that_extend_it() {
 #[test]
 fn what_cannot_be_checked_costs_its_operation_a_warning() {
     let body = |content: &str| format!("{{post: {{requestBody: {{content: {content}}}}}}}");
-    let (malformed, form) = (
-        body("{application/json: {schema: {maximum: ten}}}"),
+    let (unchecked, form) = (
+        body("{application/json: {schema: {pattern: '('}}}"),
         body("{multipart/form-data: {}}"),
     );
     check(
         "openapi = 'f'",
-        &format!("openapi: 3.0.1\npaths: {{/v1/a: {malformed}, /v1/b: {form}, /v1/c: {form}}}"),
+        &format!("openapi: 3.0.1\npaths: {{/v1/a: {unchecked}, /v1/b: {form}, /v1/c: {form}}}"),
         &["shoal.toml:18:11 W4025", "shoal.toml:18:11 W4026"],
     );
 }

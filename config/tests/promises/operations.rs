@@ -201,3 +201,36 @@ fn check_names_settings_that_do_not_do_what_they_seem_to() {
         );
     }
 }
+
+#[test]
+fn a_field_of_an_openapi_document_is_understood_or_an_error() {
+    let document_with = |marked: usize, field: &str| {
+        let text = "{openapi: 3.1.0, paths: {/a: {post: {parameters: [{name: n, in: query, #}], \
+                    requestBody: {content: {application/json: {schema: {type: object, #}, #}}, #}, \
+                    #}, #}}, #}";
+        let parts = text.split('#').enumerate();
+        let api: String = parts
+            .map(|(at, part)| part.to_string() + if at == marked { field } else { "" })
+            .collect();
+
+        let routes = START.to_string() + &route("/**", "openapi = 'api.yaml'");
+        let files = [("a.toml", &*routes), ("api.yaml", &*api)];
+        let loaded = Assembler::default().check_documents(&[document("main", &files)]);
+        loaded.gateway.is_some()
+    };
+
+    let in_schema = 1;
+    for level in 0..7 {
+        assert_eq!(document_with(level, "madeUp: 1"), level == in_schema);
+        assert!(document_with(level, "x-made-up: 1") && document_with(level, "madeUp: {}"));
+    }
+
+    assert!(document_with(0, "required: true"));
+    for (level, wrong) in [
+        (0, "required: yes"),
+        (3, "required: 'true'"),
+        (in_schema, "maxProperties: '5'"),
+    ] {
+        assert!(!document_with(level, wrong), "{wrong}");
+    }
+}

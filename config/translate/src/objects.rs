@@ -46,6 +46,7 @@ mod tenants;
 mod tls_policy;
 mod translator;
 mod tunnel_bypasses;
+mod unknown_fields;
 mod values;
 mod writes;
 
@@ -54,6 +55,7 @@ pub use object::{Object, ObjectData};
 pub use report::{ObjectReport, convert_objects, is_kubernetes, objects_of};
 pub use store::ObjectStore;
 pub use translator::{ObjectCounts, ObjectNote, Translator};
+pub use unknown_fields::{DEFAULTS_KEY, defaults_of_definition};
 pub use writes::{Write, WriteMethod, WritePlan, WriteResult};
 
 use config::{

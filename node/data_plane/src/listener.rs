@@ -21,6 +21,7 @@ use crate::{
     live::{drain::DrainStage, listeners::LiveListener, pressure::PressureStep},
     request::{connection::failures, environment::RequestEnvironment},
     telemetry::{metrics::ConnectionRefusal, problems::requests::Symptom},
+    world::TunnelSocket,
 };
 use accepted_connection::AcceptedConnection;
 use cluster::BoxStream;
@@ -182,7 +183,9 @@ fn start_connection(
     ) {
         Ok(counted) => {
             let port = settings.listener.gateway_port.unwrap_or(port);
+            let called = TunnelSocket::of(&stream).and_then(|socket| socket.local_address());
             let connection = AcceptedConnection {
+                called: called.unwrap_or(live.address),
                 environment: environment.clone(),
                 listener: live.clone(),
                 settings,

@@ -13,6 +13,7 @@ pub mod incoming_body;
 pub mod json;
 pub(crate) mod known_headers;
 pub(crate) mod message_splitter;
+pub(crate) mod postgres;
 pub mod problem_document;
 pub mod request_target;
 pub(crate) mod stream_layers;

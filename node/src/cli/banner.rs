@@ -162,7 +162,11 @@ pub(super) fn listens(listener: &ListenerConfig, gateway: &GatewayConfig) -> Str
 
 /// Counts the routes, and the tunnels if there are any.
 pub(super) fn routes_and_tunnels(gateway: &GatewayConfig) -> String {
-    let tunnels = gateway.routes.iter().filter(|it| it.is_tunnel()).count();
+    let tunnels = gateway
+        .routes
+        .each_once()
+        .filter(|it| it.is_tunnel())
+        .count();
     let routes = count(gateway.routes.len() - tunnels, "route");
     match tunnels {
         0 => routes,

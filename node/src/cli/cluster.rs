@@ -259,8 +259,18 @@ fn create_region_authority(
         })
     };
 
-    let root = RootAuthority::read(&read(&key_file.with_extension("pem"))?, &read(key_file)?)?;
+    // The root's certificate is no secret, and every member has it.
+    let key = read(key_file)?;
     let memory = here.memory(context)?;
+    let certificate = match memory.credentials() {
+        Some(own) => own.roots.to_string(),
+        None => read(&key_file.with_extension("pem"))?,
+    };
+    let root = RootAuthority::read(&certificate, &key).map_err(|error| {
+        let file = key_file.display();
+        authority_error(format!("{file} is not this cluster's root key: {error}"))
+    })?;
+
     if memory.region_authority(region).is_some() && !args.replace {
         return Err(already_exists(format!(
             "this node already has the CA for region `{region}`; pass `--replace` to create a new \
@@ -269,16 +279,6 @@ fn create_region_authority(
     }
 
     let name = &here.cluster().name;
-    if let Some(own) = memory.region_authorities().first() {
-        let ours = data_plane::membership::authority::CertificateSigner::open(name, own)?.hash();
-        if ours != root.hash() {
-            return Err(authority_error(format!(
-                "root key mismatch: the key belongs to CA {}, but this node uses CA {ours}",
-                root.hash()
-            )));
-        }
-    }
-
     let signer: RegionAuthority =
         root.create_region_authority(name, region, life, context.world.wall_time())?;
     retry_while_in_use(|| memory.save_region_authority(&signer))?;

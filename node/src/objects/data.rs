@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use translate::objects::{ObjectData, ObjectKey, ObjectKind};
+use translate::objects::{DEFAULTS_KEY, ObjectData, ObjectKey, ObjectKind, defaults_of_definition};
 
 /// The limit on concurrent requests for Secrets and ConfigMaps.
 const LANES: usize = 4;
@@ -140,10 +140,14 @@ impl Fetcher {
     }
 }
 
-/// Reads the data of a Secret or ConfigMap. `version` is the one that the watch has shown. The
+/// Reads the data of a Secret, ConfigMap or CRD. `version` is the one that the watch has shown. The
 /// object is at least as new.
 fn read(kind: ObjectKind, object: &Value, version: Arc<str>) -> ObjectData {
     let mut files = BTreeMap::<String, Arc<[u8]>>::new();
+    if kind == ObjectKind::CustomResourceDefinition {
+        files.insert(DEFAULTS_KEY.into(), defaults_of_definition(object).into());
+    }
+
     for (field, is_encoded) in [("data", kind == ObjectKind::Secret), ("binaryData", true)] {
         for (key, text) in object[field]
             .as_object()

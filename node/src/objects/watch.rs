@@ -255,8 +255,7 @@ impl Watch {
         let may_be_absent = self.kind.is_custom()
             && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
 
-        // Roles that were written for a release without tunnels lack these kinds.
-        let is_withheld = error.is_forbidden() && self.kind.is_tunnel_route();
+        let is_withheld = self.kind.is_optional() && (error.is_forbidden() || error.is_not_found());
 
         if (error.is_not_found() && may_be_absent) || is_withheld {
             Some(WatchState::Undefined)

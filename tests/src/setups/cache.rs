@@ -6,6 +6,9 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
+/// A route's `cache` for which the headers that steer a [`counter`] make no variants.
+pub const CACHE: &str = "cache.ignore_headers = ['say', 'status', 'pad']";
+
 pub const MINUTE: &str = "say: cache-control: max-age=60";
 
 /// An endpoint whose bodies are `1`, `2` and so on. A request says the headers of its response in

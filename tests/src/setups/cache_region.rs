@@ -13,7 +13,7 @@ pub fn text(origin: &Origin, cache: &str) -> String {
     format!(
         "{}{}[cache]\nwait = \"1s\"\n{cache}\n",
         listener(""),
-        in_front_of(&origin.url(), "cache = true")
+        in_front_of(&origin.url(), super::cache::CACHE)
     )
 }
 

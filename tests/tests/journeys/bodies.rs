@@ -79,7 +79,8 @@ async fn the_endpoint_gets_the_changed_request_and_the_caller_the_changed_respon
 
 #[tokio::test]
 async fn a_stored_response_is_changed_for_each_caller_and_has_a_tag_of_its_own() {
-    let keys = "cache.ttl = '1m'\ncompress = true\nresponse.json.remove = 'secret'\n[[route]]\n\
+    let keys = "cache = { ttl = '1m', ignore_headers = ['say', 'body'] }\n\
+                compress = true\nresponse.json.remove = 'secret'\n[[route]]\n\
                 match = 'PUT /**'\nservice = 'up'";
     let (gateway, origin, _) = serving(keys, &[]).await;
     let main = gateway.main();

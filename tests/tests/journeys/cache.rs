@@ -13,7 +13,7 @@ use shoal_tests::{
     in_front_of,
     machine::Machine,
     peers,
-    setups::cache::{MINUTE, body, counter, send},
+    setups::cache::{CACHE, MINUTE, body, counter, send},
     wait::eventually,
 };
 use std::time::Duration;
@@ -61,7 +61,7 @@ async fn order(gateway: &Gateway, line: &str, content: Value) -> Answer {
 #[tokio::test]
 async fn a_response_is_served_until_it_expires_and_then_validated() {
     let origin = counter().await;
-    let (machine, gateway) = Machine::start(&in_front_of(&origin.url(), "cache = true")).await;
+    let (machine, gateway) = Machine::start(&in_front_of(&origin.url(), CACHE)).await;
     let first = send(
         gateway.main(),
         "GET /a",
@@ -169,7 +169,7 @@ async fn a_cookie_that_the_route_removes_keeps_nothing_from_being_stored() {
 
 #[tokio::test]
 async fn heads_conditions_and_ranges_are_answered_from_a_stored_response() {
-    let (gateway, origin) = cached("cache = true").await;
+    let (gateway, origin) = cached(CACHE).await;
     let main = gateway.main();
     let first = send(
         main,
@@ -296,7 +296,7 @@ async fn each_variant_is_stored_on_its_own_also_by_a_header_that_shoal_adds() {
 
 #[tokio::test]
 async fn a_stored_response_is_compressed_once_and_served_over_both_protocols() {
-    let (gateway, origin) = cached("cache = true\ncompress = true").await;
+    let (gateway, origin) = cached(&format!("{CACHE}\ncompress = true")).await;
     let gzip = "accept-encoding: gzip";
     let fields = [
         MINUTE,
@@ -341,7 +341,7 @@ async fn a_stored_response_is_compressed_once_and_served_over_both_protocols() {
 #[tokio::test]
 async fn operators_see_what_is_stored_and_why_not() {
     let (gateway, _origin) = cached(
-        "cache = { tags = [\"at:{host}\"] }\n[telemetry]\naccess_log.to = \"off\"\n\
+        "cache = { ignore_headers = [\"say\"], tags = [\"at:{host}\"] }\n[telemetry]\naccess_log.to = \"off\"\n\
          requests.share = \"100%\"",
     )
     .await;

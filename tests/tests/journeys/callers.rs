@@ -127,11 +127,13 @@ async fn a_caller_sees_only_its_own_limits_and_a_user_not_the_usage_of_its_appli
     ];
     let (node, _cluster) = node(&file.concat()).await;
 
-    for (token, user, status) in [("program", Value::Null, 200), ("person", json!("ann"), 403)] {
-        issuer.grant(
-            token,
-            json!({ "sub": null, "tenant": "acme", "username": user }),
-        );
+    // Without a subject, any claim may name a user.
+    for (token, subject, status) in [
+        ("program", json!("acme"), 200),
+        ("person", json!("ann"), 403),
+        ("either", Value::Null, 403),
+    ] {
+        issuer.grant(token, json!({ "sub": subject, "tenant": "acme" }));
         assert_eq!(with_token(&node, "GET /own", token).await.status, 200);
 
         let page = with_token(&node, "GET /ratelimit/status", token)

@@ -1,6 +1,7 @@
 //! `shoal convert` for nginx, with files as people have them.
 
 mod kong;
+mod unknown;
 
 use shoal_tests::setups::converters::convert;
 

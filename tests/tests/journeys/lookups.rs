@@ -521,8 +521,8 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_rejected_lookup_nor_an_optional_parameter_counts_as_an_outage() {
-    let keys = "query.user.expr = 'query.?user'\nfailure = 'pass'";
+async fn neither_a_rejected_lookup_nor_a_missing_parameter_counts_as_an_outage() {
+    let keys = "query.user.expr = 'query.user'\nfailure = 'pass'";
     let allowing = "lookup = 'fact'\nrequire = '!has(lookup.fact) || lookup.fact.allow'\n\
                     response.set.cdn-cache-control = 'max-age=600'";
     let text = lookup("fact", "/status/{status}", keys) + &forwarding("/{status}", allowing);

@@ -263,12 +263,12 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
 
     let report = report(&node, "compared", 4, is_checked).await;
     let expected = [
-        ": status 200 -> 404",
         "*.*.*: other value",
         "*: added",
         "*: missing",
         "*: other length",
         "*: other type",
+        ": status 200 -> 404",
     ];
     assert_eq!(differences(&report, false), expected);
     assert!(!report.to_string().contains("hush"), "{report}");

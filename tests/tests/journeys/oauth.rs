@@ -215,9 +215,13 @@ async fn only_a_bearer_access_token_of_this_issuer_and_audience_passes() {
 
     let answers = [
         (json!({ "sub": null }), [200, 200]),
-        (json!({ "aud": null }), [401, 200]),
+        (json!({ "aud": null }), [401, 401]),
+        (
+            json!({ "aud": null, "token_type": "access_token" }),
+            [401, 200],
+        ),
         (json!({ "aud": ["billing"] }), [401, 200]),
-        (json!({ "token_type": null }), [200, 401]),
+        (json!({ "token_type": null }), [401, 401]),
         (json!({ "token_type": "refresh_token" }), [401, 401]),
         (json!({ "typ": "ID" }), [401, 401]),
         (json!({ "cnf": { "jkt": "a" } }), [401, 401]),

@@ -261,7 +261,7 @@ async fn a_service_that_fails_behind_stale_responses_is_a_problem() {
         &(service(&origin)
             + &route(
                 "/**",
-                "service = 'up'\ncache = { ttl = '1s', stale_if_error = '1h' }",
+                "service = 'up'\ncache = { ttl = '1s', stale_if_error = '1h', ignore_headers = ['x-fail'] }",
             )),
     )
     .await;

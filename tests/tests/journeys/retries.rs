@@ -271,6 +271,16 @@ async fn retries_stay_within_their_budget() {
 }
 
 #[tokio::test]
+async fn with_same_endpoint_a_single_endpoint_gets_the_request_again() {
+    let origin = Origin::saying("503 Service Unavailable", "no").await;
+    let keys = "retry = { max = 2, same_endpoint = true }";
+    let gateway = Gateway::start(&shoal_tests::in_front_of(&origin.url(), keys)).await;
+
+    assert_eq!(get(gateway.main(), "/").await.status, 503);
+    assert_eq!(origin.count(), 3);
+}
+
+#[tokio::test]
 async fn a_route_may_turn_retries_off() {
     let unused = unused_address();
     let origin = Origin::ok().await;

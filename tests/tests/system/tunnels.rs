@@ -29,6 +29,16 @@ async fn postgres_keeps_plain_encrypted_and_passed_through_sessions_through_a_re
 }
 
 #[tokio::test]
+async fn psql_reaches_two_servers_on_one_port_with_both_ways_to_start_tls() {
+    passes("postgres_by_name").await;
+}
+
+#[tokio::test]
+async fn a_grpc_client_calls_through_a_tunnel_that_terminates_tls() {
+    passes("grpc").await;
+}
+
+#[tokio::test]
 async fn mariadb_speaks_first_and_keeps_a_session_through_a_reload() {
     passes("mariadb").await;
 }

@@ -164,7 +164,8 @@ impl ApiKeyRegistry {
         for hash in hashes {
             let others = ids_by_hash
                 .range((hash.id, None)..)
-                .map_while(|(start, id)| id.filter(|_| *start == hash.id));
+                .take_while(|(start, _)| *start == hash.id)
+                .map_while(|(_, id)| *id);
             found.extend(
                 [hash.id]
                     .into_iter()

@@ -82,7 +82,7 @@ pub(super) fn split_imported_terms(record: &mut Record) -> Option<()> {
         "scopes": terms.scopes,
         "plan": terms.plan,
         "networks": terms.source_networks,
-        "expires": terms.expires.filter(|_| terms.expires != terms.operator_expires),
+        "expires": terms.expires.filter(|time| Some(*time) != terms.operator_expires),
         "state": state,
         "superseded": superseded,
     });

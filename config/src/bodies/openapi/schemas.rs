@@ -5,7 +5,7 @@
 //! once. A keyword that cannot be validated is skipped, and reported as unchecked (in `gaps`) for
 //! each schema that contains or refers to it.
 
-use super::{DocumentRules, ValueShape};
+use super::{DocumentRules, ValueShape, fields::is_empty};
 use crate::bodies::{
     BodySchema,
     json_files::Located,
@@ -19,6 +19,9 @@ use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
+
+/// The end of each message about a keyword whose value shoal cannot read.
+pub(super) const MALFORMED: &str = "is invalid or unsupported in a schema";
 
 const DEFINITIONS: &str = "#/$defs/";
 const TYPES: [&str; 7] = [
@@ -156,9 +159,11 @@ impl<'f> SchemaCompiler<'f> {
         match written.value {
             Value::Object(_) => {}
             Value::Bool(_) => return written.value.clone(),
-            Value::Null => return json!({}),
+            empty if is_empty(empty) => return json!({}),
             _ => {
-                notes.gaps.push("a schema is not an object".to_string());
+                notes
+                    .gaps
+                    .push(format!("`{}` {MALFORMED}", shown(written.value)));
                 return json!({});
             }
         }
@@ -274,6 +279,14 @@ impl<'f> SchemaCompiler<'f> {
                 .filter(|count| *count >= 0.0 && count.fract() == 0.0)
                 .map(|count| json!(count as u64)),
             ("pattern", Value::String(_)) => return None,
+            ("required", Value::Array(names)) if !names.iter().all(Value::is_string) => None,
+            // The form of JSON Schema's third draft, which would leave the property optional.
+            ("properties", Value::Object(all)) if all.values().any(|it| it["required"] == true) => {
+                notes
+                    .gaps
+                    .push(format!("`required: true` in a property {MALFORMED}"));
+                return None;
+            }
             ("required", Value::Array(names)) => Some(json!(
                 names
                     .iter()
@@ -342,17 +355,23 @@ impl<'f> SchemaCompiler<'f> {
             ) => Some(self.convert(written, none, notes)),
             (
                 "enum" | "minimum" | "maximum" | "pattern" | "required" | "properties" | "allOf"
-                | "anyOf" | "oneOf" | "$dynamicRef",
+                | "anyOf" | "oneOf" | "dependencies" | "exclusiveMinimum" | "exclusiveMaximum"
+                | "format" | "uniqueItems" | "dependentRequired" | "dependentSchemas"
+                | "patternProperties" | "prefixItems",
                 _,
             ) => None,
+            ("$dynamicRef", _) => {
+                notes.gaps.push("`$dynamicRef` is not supported".into());
+                return None;
+            }
+            ("nullable" | "readOnly", Value::String(_) | Value::Number(_)) => None,
             _ => return None,
         };
 
-        if converted.is_none() && !value.is_null() {
-            let shown: String = value.to_string().chars().take(40).collect();
+        if converted.is_none() && !is_empty(value) {
             notes
                 .gaps
-                .push(format!("`{keyword}: {shown}` is invalid or unsupported"));
+                .push(format!("`{keyword}: {}` {MALFORMED}", shown(value)));
         }
 
         Some((name.to_string(), converted?))
@@ -539,6 +558,10 @@ fn pattern_gap(pattern: &str, why: &str) -> String {
 }
 
 /// Returns the type name in an entry of `type`. YAML reads the type `null` without quotes as null.
+fn shown(value: &Value) -> String {
+    value.to_string().chars().take(40).collect()
+}
+
 fn type_name(value: &Value) -> &str {
     if value.is_null() {
         "null"

@@ -261,9 +261,10 @@ pub(super) fn malformed_xml(source: &str) -> Option<FileMistake> {
         value.to_owned() + &"\n".repeat(found[0].matches('\n').count())
     });
     let document = text.trim_start();
-    let error = roxmltree::Document::parse(document)
-        .err()
-        .filter(|_| !document.is_empty())?;
+    if document.is_empty() {
+        return None;
+    }
+    let error = roxmltree::Document::parse(document).err()?;
 
     let skipped = text[..text.len() - document.len()].matches('\n').count();
     Some(FileMistake {
@@ -282,7 +283,10 @@ pub(super) fn charset(
 ) -> Result<Charset, FileMistake> {
     let mut parameters = content_type.split(';').filter_map(|it| it.split_once('='));
     let parameter = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
-    let at = source.find("<?xml").filter(|_| format == BodyFormat::Xml);
+    let at = match format {
+        BodyFormat::Xml => source.find("<?xml"),
+        _ => None,
+    };
     let labels = [
         parameter.map(|(_, label)| label.trim().trim_matches('"')),
         at.and_then(|at| declared_encoding(&source.as_bytes()[at..])),

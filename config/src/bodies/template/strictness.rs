@@ -39,8 +39,14 @@ pub(super) fn add_functions(environment: &mut Environment<'_>) {
             environment.add_test(
                 *name,
                 move |state: &State<'_, '_>, one: &Value, other: &Value| {
-                    check_comparable(one, other)?;
+                    // A nil has no place among numbers, although it equals none of them.
+                    let is_ordering = !matches!(names[0], "==" | "!=");
+                    if is_ordering && (one.is_none() || other.is_none()) {
+                        return Err(ErrorKind::InvalidOperation.into());
+                    }
+
                     charge(state, one)?;
+                    check_comparable(one, other)?;
                     Ok::<_, Error>(holds(one, other))
                 },
             );
@@ -57,15 +63,26 @@ pub(super) fn add_functions(environment: &mut Environment<'_>) {
     environment.add_filter(COMPARED, compared);
     environment.add_filter(PRESENT, |value: Value| match value.kind() {
         ValueKind::Undefined => Err(Error::from(ErrorKind::UndefinedError)),
+        // The text of a single element, where a list was expected.
+        ValueKind::String => Err(Error::from(ErrorKind::InvalidOperation)),
         _ => Ok(value),
     });
 }
 
+/// An element of XML is a map if it has attributes, and a list if it is repeated.
 fn check_comparable(one: &Value, other: &Value) -> Result<(), Error> {
     let kinds = [one.kind(), other.kind()];
     let is_typed = |kind: &ValueKind| matches!(kind, ValueKind::Bool | ValueKind::Number);
-    if kinds.contains(&ValueKind::String) && kinds.iter().any(is_typed) {
+    let is_of_xml =
+        |kind: &ValueKind| matches!(kind, ValueKind::String | ValueKind::Map | ValueKind::Seq);
+    if kinds.iter().any(is_of_xml) && kinds.iter().any(is_typed) {
         return Err(ErrorKind::InvalidOperation.into());
+    }
+
+    if kinds == [ValueKind::Seq; 2] {
+        for (one, other) in one.try_iter()?.zip(other.try_iter()?) {
+            check_comparable(&one, &other)?;
+        }
     }
 
     Ok(())
@@ -92,7 +109,7 @@ fn charge(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
 
 fn is_in(state: &State<'_, '_>, value: &Value, all: &Value) -> Result<bool, Error> {
     let is_found = tests::is_in(state, value, all)?;
-    if !is_found && all.kind() == ValueKind::Seq {
+    if !is_found && matches!(all.kind(), ValueKind::Seq | ValueKind::Iterable) {
         // A list that names both forms, as `[1, "1"]` does, has one that fits.
         let mut checked = all.try_iter()?.map(|item| check_comparable(value, &item));
         let first = checked.next();

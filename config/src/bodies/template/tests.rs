@@ -64,8 +64,10 @@ fn a_string_is_not_compared_with_a_number_or_a_boolean() {
         ("body not in [2, 3]", true),
         ("body is not in [1]", false),
         ("body is ge 1", true),
+        ("body in range(3)", true),
+        ("[body] == [1]", true),
         ("body is true", false),
-        ("{'a': body == 1}.a if body is not none else false", true),
+        ("({'a': body == 1}.a if body is not none else false)", true),
         ("[body] | select('==', 1) | list | length == 1", true),
     ] {
         let source = format!("{{% if {condition} %}}true{{% else %}}false{{% endif %}}");
@@ -168,4 +170,13 @@ fn xml_that_cannot_be_right_is_a_mistake() {
             mistakes[0].message
         );
     }
+}
+
+#[test]
+fn an_element_with_attributes_a_repeated_one_and_a_nil_are_no_numbers() {
+    let with_attribute = Value::from_pairs([("@unit", "kg"), ("#text", "5")]);
+    for body in [with_attribute, Value::from(vec!["5", "6"]), Value::from(())] {
+        assert_eq!(render("{{ body < 9 }}", body), None);
+    }
+    assert_eq!(render("[{% for a in body %}1{% endfor %}]", "5"), None);
 }

@@ -161,6 +161,7 @@ mod tests {
             http_only_hosts: None,
             is_of_ingress: false,
             tunnel: None,
+            handshake: None,
         }
     }
 

@@ -99,7 +99,7 @@ fn status_matcher(path: &str, origin: &RouteMatcher) -> RouteMatcher {
             rest_begins: None,
             groups: None,
         },
-        headers: Vec::new(),
+        headers: Box::default(),
         query: Box::default(),
         path_regex: None,
         ..origin.clone()

@@ -8,6 +8,7 @@ mod openid_connect;
 mod plugins;
 mod routes;
 mod services;
+mod streams;
 mod transformers;
 
 use super::{Conversion, ConvertError, ledger::Ledger, order, output::Output};

@@ -29,6 +29,7 @@ mod limits;
 mod listeners;
 mod locations;
 mod maps;
+mod parameters;
 mod proxy;
 mod requests;
 mod rewrites;

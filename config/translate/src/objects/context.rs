@@ -11,11 +11,13 @@ use super::{
     pods::pods_of,
     problem::{Problem, Reason},
     specs::{Reference, Unreadable, gateway::GrantSpec},
+    unknown_fields::{DEFAULTS_KEY, UnknownFields},
 };
 use config::{
     CertificateFiles, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions,
 };
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
 
 /// An input that a translation has read.
@@ -243,6 +245,18 @@ impl<'a> Context<'a> {
             .ok_or_else(|| DataError::NotLoaded(key.clone()))
     }
 
+    /// Returns the defaults that the installed CRD of a kind has, each with the path of its field.
+    /// There are none while shoal cannot read that CRD.
+    pub(super) fn defaults_of(&self, kind: ObjectKind) -> Vec<(String, Value)> {
+        let defaults = kind.definition().and_then(|definition| {
+            self.body(&definition)?;
+            let data = self.inputs.store.data(&definition)?;
+            serde_json::from_slice(data.files.get(DEFAULTS_KEY)?).ok()
+        });
+
+        defaults.unwrap_or_default()
+    }
+
     /// Adds one key of a Secret or ConfigMap to `files`, and returns its path.
     pub(super) fn file(
         &self,
@@ -344,34 +358,38 @@ impl<'a> Context<'a> {
         let kind = referenced_kind(written, kinds, wrong_kind)?;
         let namespace = written.namespace.as_deref().unwrap_or(&from.namespace);
         let to = ObjectKey::new(kind, namespace, &written.name);
-        if to.namespace == from.namespace || self.has_grant(from, &to) {
-            return Ok(to);
+        if to.namespace != from.namespace {
+            self.check_grant(from, &to)?;
         }
 
-        let message = format!(
+        Ok(to)
+    }
+
+    fn check_grant(&self, from: &ObjectKey, to: &ObjectKey) -> Result<(), Problem> {
+        let mut message = format!(
             "reference to {to} requires a ReferenceGrant in the target namespace that allows {} \
              from namespace `{}`",
             from.kind.name(),
             from.namespace
         );
-        Err(Problem::new(Reason::RefNotPermitted, message))
-    }
 
-    fn has_grant(&self, from: &ObjectKey, to: &ObjectKey) -> bool {
         // An empty namespace would select the grants of all namespaces.
         if to.namespace.is_empty() {
-            return false;
+            return Err(Problem::new(Reason::RefNotPermitted, message));
         }
 
         for grant in self.all(ObjectKind::ReferenceGrant, &to.namespace) {
             if let Some(spec) = self.readable(grant.spec())
                 && grants(&spec, from, to)
             {
-                return true;
+                match UnknownFields::find(grant, &spec, self).first() {
+                    Some(problem) => message = format!("{}: {problem}", grant.key),
+                    None => return Ok(()),
+                }
             }
         }
 
-        false
+        Err(Problem::new(Reason::RefNotPermitted, message))
     }
 }
 
@@ -399,12 +417,12 @@ fn referenced_kind(
 fn grants(grant: &GrantSpec, from: &ObjectKey, to: &ObjectKey) -> bool {
     let allows_source = grant.from.iter().any(|source| {
         source.group == GATEWAY_GROUP
-            && source.kind.as_deref() == Some(from.kind.name())
-            && source.namespace.as_deref() == Some(&*from.namespace)
+            && source.kind == from.kind.name()
+            && source.namespace == *from.namespace
     });
     let allows_target = grant.to.iter().any(|target| {
         target.group.is_empty()
-            && target.kind.as_deref() == Some(to.kind.name())
+            && target.kind == to.kind.name()
             && (target.name.is_empty() || target.name == *to.name)
     });
 

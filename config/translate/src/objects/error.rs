@@ -196,6 +196,8 @@ pub(super) enum RuleError {
     #[error("a TLSRoute or TCPRoute can have only one rule; list all backends in it")]
     SeveralRules,
     #[error(transparent)]
+    UnknownField(Problem),
+    #[error(transparent)]
     Part(#[from] PartError),
 }
 
@@ -224,6 +226,8 @@ pub(super) enum IngressError {
         "listener `{listener}` requires client certificates, which `ssl-passthrough` would bypass"
     )]
     PassthroughAroundCertificates { listener: ListenerName },
+    #[error(transparent)]
+    UnknownField(Problem),
     #[error(transparent)]
     Match(#[from] MatchError),
     /// All paths of an Ingress share an error from reading its annotations.

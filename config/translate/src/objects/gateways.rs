@@ -28,6 +28,7 @@ use super::{
     status::{condition, holds_unless},
     table::Table,
     text,
+    unknown_fields::UnknownFields,
 };
 use config::{
     ClientAuth, GatewayApiSettings, HostCertificates, HostPattern, ListenerConfig, ListenerName,
@@ -44,7 +45,7 @@ use std::{
 
 /// The Gateway API features that shoal supports, sorted as the specification requires.
 #[rustfmt::skip]
-const FEATURES: [&str; 42] = [
+const FEATURES: [&str; 43] = [
     "BackendTLSPolicy", "BackendTLSPolicySANValidation", "GRPCRoute", "GRPCRouteNamedRouteRule",
     "Gateway", "GatewayAddressEmpty", "GatewayBackendClientCertificate",
     "GatewayFrontendClientCertificateValidation", "GatewayHTTPListenerIsolation",
@@ -57,9 +58,9 @@ const FEATURES: [&str; 42] = [
     "HTTPRouteParentRefPort", "HTTPRoutePathRedirect", "HTTPRoutePathRewrite",
     "HTTPRoutePortRedirect", "HTTPRouteQueryParamMatching", "HTTPRouteRequestMirror",
     "HTTPRouteRequestMultipleMirrors", "HTTPRouteRequestPercentageMirror",
-    "HTTPRouteRequestTimeout", "HTTPRouteResponseHeaderModification", "HTTPRouteSchemeRedirect",
-    "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute", "TLSRouteModeMixed",
-    "TLSRouteModeTerminate",
+    "HTTPRouteRequestTimeout", "HTTPRouteResponseHeaderModification", "HTTPRouteRetryCodes",
+    "HTTPRouteSchemeRedirect", "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute",
+    "TLSRouteModeMixed", "TLSRouteModeTerminate",
 ];
 
 /// A translated Kubernetes Gateway or ListenerSet, to which routes can attach.
@@ -148,9 +149,9 @@ impl Gateways {
         for gateway in cx.all(ObjectKind::Gateway, &Arc::default()) {
             let spec: GatewaySpec = resolver.spec_of(gateway);
             let class = spec.gateway_class_name.as_str();
-            if own_classes.contains(&class) {
+            if let Some(class_problem) = own_classes.get(class) {
                 let sets = sets.remove(&gateway.key).unwrap_or_default();
-                resolver.add_gateway(&gateway.key, &spec, &sets);
+                resolver.add_gateway(gateway, &spec, class_problem.as_ref(), &sets);
                 continue;
             }
 
@@ -178,19 +179,26 @@ struct Resolver<'a, 'c> {
 }
 
 impl<'c> Resolver<'_, 'c> {
-    /// Records the status of each GatewayClass that names this controller, and returns their names.
-    fn accept_classes(&mut self) -> Vec<&'c str> {
-        let mut names = Vec::new();
+    /// Records the status of each GatewayClass that names this controller. Returns their names,
+    /// each with why its Gateways are closed.
+    fn accept_classes(&mut self) -> BTreeMap<&'c str, Option<Problem>> {
+        let mut classes = BTreeMap::new();
         for class in self.cx.all(ObjectKind::GatewayClass, &Arc::default()) {
             let spec: ClassSpec = class.spec().unwrap_or_default();
-            if spec.controller_name == self.settings.controller() {
-                let status = class_status(&spec).to_string();
-                self.result.desired.push((class.key.clone(), status.into()));
-                names.push(&*class.key.name);
+            if spec.controller_name != self.settings.controller() {
+                continue;
             }
+
+            let problem = class_problem(class, &spec, self.cx);
+            let status = class_status(problem.as_ref()).to_string();
+            self.result.desired.push((class.key.clone(), status.into()));
+
+            let of_gateways = problem
+                .map(|problem| Problem::new(problem.reason, format!("{}: {problem}", class.key)));
+            classes.insert(&*class.key.name, of_gateways);
         }
 
-        names
+        classes
     }
 
     fn listener_sets_by_gateway(&mut self) -> BTreeMap<ObjectKey, Vec<ListenerSet<'c>>> {
@@ -219,7 +227,14 @@ impl<'c> Resolver<'_, 'c> {
         }
     }
 
-    fn add_gateway(&mut self, key: &ObjectKey, spec: &GatewaySpec, sets: &[ListenerSet<'_>]) {
+    fn add_gateway(
+        &mut self,
+        gateway: &Body,
+        spec: &GatewaySpec,
+        class_problem: Option<&Problem>,
+        sets: &[ListenerSet<'_>],
+    ) {
+        let key = &gateway.key;
         let facts = Arc::new(GatewayFacts::of(key, spec, self.cx));
         let namespaces = &self.settings.namespaces;
         let is_allowed = namespaces.is_empty() || namespaces.contains(&key.namespace);
@@ -234,6 +249,15 @@ impl<'c> Resolver<'_, 'c> {
         };
 
         let (mut groups, unadmitted) = self.read_listeners(key, spec, sets);
+        let unknown = UnknownFields::find(gateway, spec, self.cx);
+        groups[0].block_unknown(&unknown);
+
+        // A closed Gateway keeps its ports, and so its Service and its address.
+        let closed = unknown.outside("listeners").or(class_problem.cloned());
+        for listener in groups.iter_mut().flat_map(|group| &mut group.listeners) {
+            listener.block(closed.clone());
+        }
+
         let is_served = refused.is_none();
         let by_port = listeners::assign_sockets(key, &mut groups, is_served);
 
@@ -253,7 +277,7 @@ impl<'c> Resolver<'_, 'c> {
         mark_pending(&mut groups, &service);
 
         let has_listeners = !by_port.is_empty();
-        let state = GatewayState::new(facts, refused, has_listeners, service.problem);
+        let state = GatewayState::new(facts, refused.or(closed), has_listeners, service.problem);
         let own_listeners = groups.remove(0).listeners;
         let attached_sets = self.add_listener_sets(&state, groups, &unadmitted);
 
@@ -296,6 +320,7 @@ impl<'c> Resolver<'_, 'c> {
 
             let files = &mut self.result.files;
             let mut group = ListenerGroup::read(key, &set.spec.listeners, gateway, spec, files, cx);
+            group.block_unknown(&UnknownFields::find(set.body, &set.spec, cx));
             if key.namespace != gateway.namespace {
                 self.claim_hosts(set.body, gateway, &mut group.listeners);
             }
@@ -529,15 +554,18 @@ impl GatewayState {
     }
 }
 
-fn class_status(spec: &ClassSpec) -> Value {
-    let mut problem = None;
+fn class_problem(class: &Body, spec: &ClassSpec, cx: &Context<'_>) -> Option<Problem> {
     if spec.parameters_ref.is_some() {
         let message =
             "`parametersRef` is not supported on a GatewayClass; set it on each Gateway instead";
-        problem = Some(Problem::new(Reason::InvalidParameters, message));
+        return Some(Problem::new(Reason::InvalidParameters, message));
     }
 
-    let accepted = holds_unless("Accepted", problem.as_ref());
+    UnknownFields::find(class, spec, cx).first()
+}
+
+fn class_status(problem: Option<&Problem>) -> Value {
+    let accepted = holds_unless("Accepted", problem);
     let features: Value = FEATURES
         .iter()
         .map(|name| json!({ "name": name }))

@@ -28,7 +28,7 @@ use super::{
     ObjectKey, ObjectKind,
     backends::Backend,
     context::Context,
-    error::{AnnotationError, BackendError, MatchError},
+    error::{AnnotationError, BackendError, IngressError, MatchError},
     object::Body,
     owners::owner_text,
     part::{LAST_PRIORITY, PartDraft, RouteDraft},
@@ -36,6 +36,7 @@ use super::{
     specs::ingress::{Ingress, IngressBackend},
     table::Table,
     translator::Outcome,
+    unknown_fields::UnknownFields,
 };
 use crate::convert::nginx::ingress::SnippetRule;
 use annotations::Annotations;
@@ -57,6 +58,7 @@ struct IngressTranslation<'a, 'c> {
     key: &'a ObjectKey,
     ingress: &'a Ingress,
     paths: &'a [IngressPath],
+    unknown: UnknownFields,
     settings: &'a IngressSettings,
     /// What the annotations ask for, or why the paths of the Ingress have to answer 503.
     behaviour: &'a Result<Behaviour, Arc<AnnotationError>>,
@@ -117,6 +119,11 @@ pub(super) fn translate(
     }
 
     let key = &body.key;
+    let unknown = UnknownFields::find(body, &ingress.spec, cx);
+    for problem in unknown.problems() {
+        cx.note(Reason::Closed, problem.message);
+    }
+
     let annotations = Annotations::of(&ingress);
     if annotations.is_on("canary") {
         canary::report(key, &ingress, cx);
@@ -126,13 +133,14 @@ pub(super) fn translate(
     let paths = IngressPath::all_of(&ingress);
     let behaviour = Behaviour::read(key, &annotations, settings, cx).map_err(Arc::new);
     let outcome = Outcome {
-        has_own_guards: annotations.may_restrict(),
+        has_own_guards: annotations.may_restrict() || unknown.first().is_some(),
         ..Outcome::default()
     };
     let mut translation = IngressTranslation {
         key,
         ingress: &ingress,
         paths: &paths,
+        unknown,
         settings,
         behaviour: &behaviour,
         passthrough: Passthrough::read(&annotations),
@@ -258,6 +266,15 @@ impl IngressTranslation<'_, '_> {
                      namespace"
                 ),
             );
+        }
+    }
+
+    /// Fails if a field that shoal does not understand may affect `path`, or without one, anything.
+    fn check_understood(&self, path: Option<&IngressPath>) -> Result<(), IngressError> {
+        let place = path.map_or(&[][..], |path| &path.place);
+        match self.unknown.affecting(place) {
+            Some(problem) => Err(IngressError::UnknownField(problem)),
+            None => Ok(()),
         }
     }
 

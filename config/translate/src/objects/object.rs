@@ -82,6 +82,7 @@ impl Body {
             ObjectKind::EndpointSlice
             | ObjectKind::Secret
             | ObjectKind::ConfigMap
+            | ObjectKind::CustomResourceDefinition
             | ObjectKind::Event => Ok(()),
         }
     }
@@ -159,7 +160,10 @@ impl Object {
 fn used_fields(kind: ObjectKind, object: &Value) -> Value {
     let metadata = &object["metadata"];
     match kind {
-        ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Value::Null,
+        ObjectKind::Secret
+        | ObjectKind::ConfigMap
+        | ObjectKind::CustomResourceDefinition
+        | ObjectKind::Event => Value::Null,
         ObjectKind::Namespace => json!({ "labels": metadata["labels"] }),
         ObjectKind::Service => service_fields(object),
         ObjectKind::EndpointSlice => {

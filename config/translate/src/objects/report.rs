@@ -137,6 +137,11 @@ impl ObjectStore {
                     .insert(name.clone(), text(content).as_bytes().into());
             }
         }
+        if kind == ObjectKind::CustomResourceDefinition {
+            let defaults = super::defaults_of_definition(object);
+            data.files
+                .insert(super::DEFAULTS_KEY.into(), defaults.into());
+        }
         self.put_data(&key, data);
     }
 }

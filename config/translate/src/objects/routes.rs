@@ -18,6 +18,7 @@ use super::{
     },
     status::{condition, holds_unless},
     translator::Outcome,
+    unknown_fields::{UnknownFields, item_path},
 };
 use rule::RuleTranslation;
 use serde_json::{Value, json};
@@ -88,6 +89,8 @@ struct Attachment<'a> {
 struct Parents<'a> {
     entries: Vec<ParentEntry<'a>>,
     attachments: Vec<Attachment<'a>>,
+    /// The positions in `parentRefs` of the parents that are not shoal's.
+    foreign: Vec<usize>,
     /// Whether a parent may be missing only because the API server refuses to list its kind.
     has_unknown: bool,
 }
@@ -98,6 +101,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     let Some(spec) = cx.readable(route.spec::<RouteSpec>()) else {
         return outcome;
     };
+    let spec = spec.reduced_to(route.key.kind);
     let any_path = [Rule::default()];
     let rules = match spec.rules.as_deref() {
         // A tunnel without backends still has to keep its hosts from other routes.
@@ -114,7 +118,8 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     }
 
     let groups = socket_groups(&parents, rules);
-    let problems = translate_rules(route, rules, &groups, &mut outcome, cx);
+    let unknown = parents.unknown_fields(route, &spec, cx);
+    let problems = translate_rules(route, rules, &unknown, &groups, &mut outcome, cx);
 
     let mut statuses = Vec::new();
     for parent in parents.entries {
@@ -139,6 +144,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
 fn translate_rules<'a>(
     body: &Body,
     rules: &[Rule],
+    unknown: &UnknownFields,
     groups: &[SocketGroup<'a>],
     outcome: &mut Outcome,
     cx: &Context<'_>,
@@ -155,6 +161,7 @@ fn translate_rules<'a>(
                 route_settings: route_settings.as_deref(),
                 rule,
                 position,
+                unknown: unknown.affecting(&item_path(&[("rules", position)])),
                 group,
                 problems,
                 outcome,
@@ -176,11 +183,13 @@ impl<'a> Parents<'a> {
     /// Looks up the parents that a route names, and attaches it to their listeners.
     fn find(route: &ObjectKey, spec: &RouteSpec, cx: &Context<'a>) -> Self {
         let mut parents = Self::default();
-        for reference in &spec.parent_refs {
+        for (position, reference) in spec.parent_refs.iter().enumerate() {
             let Some(key) = reference.key(&route.namespace) else {
+                parents.foreign.push(position);
                 continue;
             };
             let Some(parent) = cx.parent(&key) else {
+                parents.foreign.push(position);
                 parents.has_unknown |= cx.is_unknown(key.kind, &key.namespace);
                 continue;
             };
@@ -196,6 +205,20 @@ impl<'a> Parents<'a> {
         }
 
         parents
+    }
+
+    /// Returns the unknown fields of the route, without those that are for other controllers.
+    fn unknown_fields(&self, route: &Body, spec: &RouteSpec, cx: &Context<'_>) -> UnknownFields {
+        if self.entries.is_empty() {
+            return UnknownFields::default();
+        }
+
+        let mut unknown = UnknownFields::find(route, spec, cx);
+        for &position in &self.foreign {
+            unknown.remove_inside(&item_path(&[("parentRefs", position)]));
+        }
+
+        unknown
     }
 
     /// Adds the status entry for a reference to the parent `key`, unless the route repeats it. The

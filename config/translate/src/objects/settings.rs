@@ -29,6 +29,7 @@ const KEYS_MAX: usize = 1_000;
 /// beyond the route, as `purge`, `process` and `mirror` would.
 #[rustfmt::skip]
 const ROUTE_KEYS: &[&str] = &[
+    "alpn", "starttls",
     "auth", "scopes", "roles", "claims", "require", "allow", "deny", "cors", "limit", "cost",
     "limit_headers", "importance", "request", "response", "validate", "openapi", "errors",
     "compress", "cache", "read_only_post", "max_body", "deadlines", "retry", "sticky",

@@ -1,11 +1,13 @@
 //! The fields of Kubernetes objects that shoal reads. An absent or null field gets its default
 //! value here, because the CRDs installed in an API server might not define defaults.
+//!
+//! A field that stands here counts as understood; `unknown_fields` finds the others.
 
 /// Defines structs that are deserialized from a Kubernetes object's JSON.
 macro_rules! specs {
     ($($item:item)*) => {
         $(
-            #[derive(Clone, Default, PartialEq, Hash, Debug, serde::Deserialize)]
+            #[derive(Clone, Default, PartialEq, Hash, Debug, serde::Serialize, serde::Deserialize)]
             #[serde(default, rename_all = "camelCase")]
             $item
         )*
@@ -93,7 +95,7 @@ specs! {
     }
 }
 
-#[derive(Clone, PartialEq, Hash, Debug, serde::Deserialize)]
+#[derive(Clone, PartialEq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Port {
     Number(u16),

@@ -8,8 +8,9 @@ use super::{
     error::BackendError,
     object::Body,
     problem::{Problem, Reason},
-    specs::gateway::{PodValidation, PolicySpec, SubjectName},
+    specs::gateway::{PodValidation, PolicySpec, SubjectName, SubjectType},
     status::holds_unless,
+    unknown_fields::UnknownFields,
 };
 use config::{CertificateCheck, documents::ObjectFiles};
 use serde_json::{Value, json};
@@ -38,12 +39,20 @@ pub(super) fn apply(
     uses: &mut Vec<PolicyUse>,
     cx: &Context<'_>,
 ) -> Result<(), BackendError> {
-    let Some((policy, validation)) = find_policy(backend, gateway, uses, cx)? else {
+    let Some((policy, spec)) = find_policy(backend, gateway, uses, cx)? else {
         return Ok(());
     };
 
-    let ca = authorities(&policy, &validation, files, cx)
-        .map_err(|source| BackendError::InvalidPolicy { policy, source })?;
+    let invalid = |source| BackendError::InvalidPolicy {
+        policy: policy.key.clone(),
+        source,
+    };
+    if let Some(problem) = UnknownFields::find(policy, &spec, cx).first() {
+        return Err(invalid(problem));
+    }
+
+    let validation = spec.validation;
+    let ca = authorities(&policy.key, &validation, files, cx).map_err(invalid)?;
     if let Some(path) = ca {
         variant.keys.set("tls.ca", path);
     }
@@ -63,15 +72,15 @@ pub(super) fn apply(
 
 /// Returns the policy that applies to a backend, and records in `uses` all that target it. One for
 /// the port comes before one for the whole Service, and then an older before a younger one.
-fn find_policy(
+fn find_policy<'a>(
     backend: &Backend,
     gateway: &ObjectKey,
     uses: &mut Vec<PolicyUse>,
-    cx: &Context<'_>,
-) -> Result<Option<(ObjectKey, PodValidation)>, BackendError> {
+    cx: &Context<'a>,
+) -> Result<Option<(&'a Body, PolicySpec)>, BackendError> {
     let mut policies = Vec::new();
     for body in cx.all(ObjectKind::BackendTlsPolicy, &backend.service.namespace) {
-        policies.push((body.key.clone(), body.spec::<PolicySpec>()?));
+        policies.push((&**body, body.spec::<PolicySpec>()?));
     }
 
     let this_port = Some(backend.port_name.as_str());
@@ -82,14 +91,14 @@ fn find_policy(
         let matching = policies
             .iter()
             .filter(|(_, spec)| targets(spec, &backend.service, port_name));
-        for (position, (key, spec)) in matching.enumerate() {
+        for (position, (body, spec)) in matching.enumerate() {
             uses.push(PolicyUse {
-                policy: key.clone(),
+                policy: body.key.clone(),
                 gateway: gateway.clone(),
                 is_conflicted: position > 0,
             });
             if winner.is_none() {
-                winner = Some((key.clone(), spec.validation.clone()));
+                winner = Some((*body, spec.clone()));
             }
         }
     }
@@ -108,9 +117,9 @@ fn targets(policy: &PolicySpec, service: &ObjectKey, port_name: Option<&str>) ->
 }
 
 fn subject_name(name: &SubjectName) -> Arc<str> {
-    match name.r#type.as_str() {
-        "URI" => name.uri.as_str().into(),
-        _ => name.hostname.as_str().into(),
+    match name.r#type {
+        SubjectType::Uri => name.uri.as_str().into(),
+        SubjectType::Hostname => name.hostname.as_str().into(),
     }
 }
 
@@ -151,14 +160,17 @@ pub(super) fn status(
         return json!({ "ancestors": [] });
     }
 
-    let validation = policy.spec::<PolicySpec>().unwrap_or_default().validation;
-    let unresolved = authorities(&policy.key, &validation, &mut ObjectFiles::new(), cx).err();
+    let spec: PolicySpec = policy.spec().unwrap_or_default();
+    let unknown = UnknownFields::find(policy, &spec, cx).first();
+    let unresolved = authorities(&policy.key, &spec.validation, &mut ObjectFiles::new(), cx).err();
 
     let mut ancestors = Vec::new();
     for (gateway, is_conflicted) in gateways.iter().take(ANCESTORS_MAX) {
         let refused = if *is_conflicted {
             let message = "an older policy already applies to the same target";
             Some(Problem::new(Reason::Conflicted, message))
+        } else if let Some(problem) = &unknown {
+            Some(problem.with_reason(Reason::Invalid))
         } else {
             unresolved
                 .as_ref()

@@ -7,6 +7,7 @@ mod passthrough;
 mod routes;
 mod snippets;
 mod tunnels;
+mod unknown_fields;
 mod writes;
 
 use crate::Files;

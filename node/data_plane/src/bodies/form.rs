@@ -40,9 +40,10 @@ impl<'b> Part<'b> {
             .iter()
             .filter(|it| it.name.eq_ignore_ascii_case(name));
         let value = named.next().map_or(&b""[..], |header| header.value);
-        str::from_utf8(value)
-            .ok()
-            .filter(|_| named.next().is_none())
+        if named.next().is_some() {
+            return None;
+        }
+        str::from_utf8(value).ok()
     }
 }
 

@@ -34,6 +34,9 @@ pub(crate) struct FetchKey {
     pub(crate) needs_public: bool,
     /// A hash of the request's headers whose meaning is not known. `None` if it has none.
     pub(crate) unknown_headers: Option<NonZeroU64>,
+    /// Whether the route keeps callers apart, whatever a response says. It then also keeps apart the
+    /// tenants that one caller may name in unknown headers.
+    pub(crate) is_per_caller: bool,
 }
 
 /// Why the upstream fetch for a cache miss has produced no response that the waiting requests can
@@ -104,9 +107,12 @@ pub(crate) struct AwaitedFetch(watch::Receiver<FetchProgress>);
 impl FetchKey {
     /// Whether the request may get a response that is stored under its key.
     pub(crate) fn may_use(self, response: &StoredResponse) -> bool {
+        let is_public = response.freshness.is_public;
         let is_for_these_headers =
             || self.unknown_headers.is_none() || response.vary.contains(&UNKNOWN_HEADERS);
-        response.freshness.is_public || !self.needs_public && is_for_these_headers()
+
+        (is_public || !self.needs_public)
+            && (is_public && !self.is_per_caller || is_for_these_headers())
     }
 
     pub(crate) fn number(self) -> CacheKey {

@@ -126,6 +126,7 @@ mod tests {
         key: 1,
         needs_public: false,
         unknown_headers: None,
+        is_per_caller: false,
     };
 
     #[test]

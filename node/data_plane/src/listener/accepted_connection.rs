@@ -7,7 +7,7 @@ use super::{
     FIRST_BYTE_WAIT,
     guarded_stream::GuardedStream,
     h1, h2,
-    proxy_protocol::{ProxyHeaderDecoder, ProxyHeaderProgress},
+    proxy_protocol::{ProxyAddresses, ProxyHeaderDecoder, ProxyHeaderProgress},
 };
 use crate::{
     live::{
@@ -63,6 +63,7 @@ pub(super) struct AcceptedConnection {
     pub(super) settings: Arc<ListenerSettings>,
     pub(super) port: u16,
     pub(super) peer: SocketAddr,
+    pub(super) called: SocketAddr,
     pub(super) counted: CountedConnection,
 }
 
@@ -82,10 +83,10 @@ struct Secured {
 }
 
 /// What a connection is terminated for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
     Http,
-    Tunnel,
+    Tunnel { alpn: &'a [Arc<str>] },
 }
 
 impl AcceptedConnection {
@@ -256,10 +257,12 @@ impl AcceptedConnection {
 
             let proxied =
                 tokio::time::timeout(PROXY_WAIT, read_proxy_header(stream, &mut head, is_missing));
-            address = proxied
+            let proxied = proxied
                 .await
-                .map_err(|_elapsed| ConnectionRefusal::Slow)??
-                .unwrap_or(self.peer);
+                .map_err(|_elapsed| ConnectionRefusal::Slow)??;
+            if let Some(header) = proxied {
+                (address, self.called) = (header.source, header.destination);
+            }
         }
 
         if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip())
@@ -285,7 +288,7 @@ impl AcceptedConnection {
         server: &Arc<ServerTls>,
         rewound: PrefixedStream,
         address: SocketAddr,
-        purpose: Purpose,
+        purpose: Purpose<'_>,
     ) -> Result<Secured, ConnectionRefusal> {
         let settings = &self.settings;
         let rewound: BoxStream = Box::new(rewound);
@@ -300,7 +303,9 @@ impl AcceptedConnection {
             let (name, tickets) = (&settings.listener.name, &self.environment.tickets);
             let wall = self.environment.world.wall_time();
             let handshake = match purpose {
-                Purpose::Tunnel => server.begin_tunnel_handshake(name, tickets, wall),
+                Purpose::Tunnel { alpn } => {
+                    server.begin_tunnel_handshake(name, tickets, wall, alpn)
+                }
                 Purpose::Http => {
                     self.refuse_name_of_tunnel(hello.client_hello().server_name())?;
                     server.begin_handshake(name, tickets, wall)
@@ -344,10 +349,18 @@ impl AcceptedConnection {
         };
 
         let session = accepted.get_ref().1;
+        let tunnel_protocol = match purpose {
+            Purpose::Http => None,
+            Purpose::Tunnel { alpn } => alpn
+                .iter()
+                .find(|name| session.alpn_protocol() == Some(name.as_bytes())),
+        };
+
         Ok(Secured {
             is_h2: session.alpn_protocol() == Some(b"h2"),
             session: TlsSession {
                 server: server.clone(),
+                tunnel_protocol: tunnel_protocol.cloned(),
                 server_name: session.server_name().map(Into::into),
                 certificate: session
                     .peer_certificates()
@@ -377,6 +390,7 @@ impl AcceptedConnection {
             settings: self.settings,
             port: self.port,
             peer: self.peer,
+            called: self.called,
             address,
             address_text: address_text(address.ip().to_canonical()),
             tls,
@@ -472,7 +486,7 @@ async fn read_proxy_header(
     stream: &mut BoxStream,
     rest: &mut Vec<u8>,
     on_invalid: impl FnOnce(),
-) -> Result<Option<SocketAddr>, ConnectionRefusal> {
+) -> Result<Option<ProxyAddresses>, ConnectionRefusal> {
     let mut decoder = ProxyHeaderDecoder::default();
     let mut buffer = [0_u8; 512];
     loop {
@@ -488,7 +502,7 @@ async fn read_proxy_header(
             ProxyHeaderProgress::NeedMore => {}
             ProxyHeaderProgress::Done { header, consumed } => {
                 rest.extend_from_slice(&buffer[consumed..read]);
-                return Ok(header.map(|proxied| proxied.source));
+                return Ok(header);
             }
             ProxyHeaderProgress::Bad(_) => {
                 on_invalid();

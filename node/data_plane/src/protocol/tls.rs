@@ -182,15 +182,17 @@ impl ServerTls {
         self.handshake_with(config, wall)
     }
 
-    /// Like [`Self::begin_handshake`], but for a tunnel: no version of HTTP is offered by ALPN.
+    /// Like [`Self::begin_handshake`], but for a tunnel, which has its own protocols for ALPN.
     pub(crate) fn begin_tunnel_handshake(
         &self,
         listener: &ListenerName,
         keys: &Arc<TicketKeys>,
         wall: SystemTime,
+        alpn: &[Arc<str>],
     ) -> Handshake {
         let mut handshake = self.begin_handshake(listener, keys, wall);
-        Arc::make_mut(&mut handshake.config).alpn_protocols.clear();
+        Arc::make_mut(&mut handshake.config).alpn_protocols =
+            alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         handshake
     }
 

@@ -162,7 +162,12 @@ fn records_of_other_nodes_are_stored_until_the_disk_is_full() {
         records.last_error(),
         Some(StoreError::Full { .. })
     ));
-    assert_eq!(small.read().map(|stored| stored.len()), Ok(WRITTEN_AT_ONCE));
+
+    // One entry is the number of the format.
+    assert_eq!(
+        small.read().map(|stored| stored.len()),
+        Ok(WRITTEN_AT_ONCE + 1)
+    );
 
     let kept = sent
         .iter()

@@ -45,6 +45,8 @@ pub struct ConnectionContext {
     pub(crate) peer: SocketAddr,
     /// The caller's address: the peer's own, or the one in its PROXY header.
     pub(crate) address: SocketAddr,
+    /// The address that the caller has connected to: the socket's, or that in its PROXY header.
+    pub(crate) called: SocketAddr,
     /// The caller's IP address as a string, as it is sent to endpoints.
     pub(crate) address_text: AddressText,
     pub(crate) tls: Option<TlsSession>,
@@ -197,12 +199,14 @@ impl ConnectionContext {
             listener: listener.clone(),
             port: 8080,
             peer: address,
+            called: listener.address,
             address,
             address_text: address_text(address.ip().to_canonical()),
             tls: tls.map(|server| TlsSession {
                 server,
                 server_name: server_name.map(Into::into),
                 version: "1.3",
+                tunnel_protocol: None,
                 certificate: None,
                 chain: None,
             }),
@@ -221,6 +225,8 @@ pub(crate) struct TlsSession {
     pub(crate) server: Arc<ServerTls>,
     pub(crate) server_name: Option<Arc<str>>,
     pub(crate) version: &'static str,
+    /// The protocol that the caller of a tunnel has chosen by ALPN.
+    pub(crate) tunnel_protocol: Option<Arc<str>>,
     /// The client certificate, verified in this handshake or in the one whose session it resumes.
     pub(crate) certificate: Option<Box<ShownCertificate>>,
     pub(crate) chain: Option<Box<ClientChain>>,

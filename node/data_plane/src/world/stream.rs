@@ -246,6 +246,10 @@ impl<'a> TunnelSocket<'a> {
         Some(Self(real.socket.as_ref()?.into()))
     }
 
+    pub(crate) fn local_address(&self) -> Option<std::net::SocketAddr> {
+        self.0.local_addr().ok()?.as_socket()
+    }
+
     /// Without keep-alive, a caller that has vanished is only noticed at the idle timeout.
     pub(crate) fn keep_alive(&self) {
         let _ = self.0.set_tcp_keepalive(&TUNNEL_KEEPALIVE);

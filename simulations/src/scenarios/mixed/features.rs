@@ -387,6 +387,12 @@ mod tests {
             "scopes",
             "they need TLS that a node terminates, whose keys do not come from the seed",
         ),
+        ("tunnel", "alpn", "as for `scopes`; the journeys have it"),
+        (
+            "tunnel",
+            "starttls",
+            "the system tests have it, with PostgreSQL itself",
+        ),
         ("queue", "length", BROKERS),
         ("queue", "url", BROKERS),
         ("queue", "tls", BROKERS),

@@ -125,7 +125,7 @@ async fn a_body_that_does_not_fit_its_template_or_takes_too_much_work_is_refused
 #[tokio::test]
 async fn a_missing_value_can_be_asked_about_and_cannot_be_written() {
     let template = "[{{ body.a.b | default(1) }}{{ 2 if body.a.b == 'c' }}{% for a in body.list \
-                    %}3{% endfor %}, {{ body.n | float }}, {{ body.x.y }}]";
+                    | default([]) %}3{% endfor %}, {{ body.n | float }}, {{ body.x.y }}]";
     let (gateway, _origin, _) =
         serving("request.body.template = 'DIR/t'", &[("t", template)]).await;
     let post = async |body: &str| send(gateway.main(), "POST /", &[JSON], body).await;

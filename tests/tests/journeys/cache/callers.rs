@@ -422,6 +422,19 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
 }
 
 #[tokio::test]
+async fn the_tenants_of_one_caller_share_no_response_even_if_it_is_public() {
+    let (gateway, _origin) = cached(&format!("cache = true\n{KEYS}")).await;
+    let (_, key) = new_key(&gateway, "agency").await;
+    let public = "say: cache-control: s-maxage=60";
+    let mut bodies = Vec::new();
+    for tenant in ["x-merchant: a", "x-merchant: b", "x-merchant: a"] {
+        bodies.push(body(gateway.main(), "/", &[&key, public, tenant]).await);
+    }
+
+    assert_eq!(bodies, ["1", "2", "1"]);
+}
+
+#[tokio::test]
 async fn a_header_that_the_route_names_is_in_the_key_and_in_vary() {
     let (gateway, _origin) = cached("cache = { vary = [\"x-shop\", \"x-tenant-id\"] }").await;
     let callers: [&[&str]; 6] = [

@@ -131,7 +131,7 @@ async fn a_stale_response_replaces_an_error_for_as_long_as_that_is_allowed() {
     let origin = counter().await;
     let (machine, gateway) = Machine::start(&in_front_of(
         &origin.url(),
-        "cache = { stale_if_error = \"10m\" }",
+        "cache = { ignore_headers = [\"say\", \"status\"], stale_if_error = \"10m\" }",
     ))
     .await;
 

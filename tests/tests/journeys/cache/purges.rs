@@ -158,7 +158,10 @@ async fn an_operator_purges_by_url_tag_or_route() {
 #[tokio::test]
 async fn a_softly_purged_response_is_validated() {
     let origin = counter().await;
-    let gateway = Gateway::start(&shop(&origin)).await;
+    let gateway = Gateway::start(
+        &shop(&origin).replace("cache = {", "cache = { ignore_headers = ['say', 'status'],"),
+    )
+    .await;
     body(gateway.main(), "/news/a", &["say: etag: \"1\""]).await;
     order(
         &gateway,

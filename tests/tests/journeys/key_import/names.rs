@@ -119,21 +119,13 @@ async fn a_client_stays_with_its_name_when_similar_ones_come_and_go() {
 async fn a_client_of_an_earlier_release_keeps_its_name() {
     let import = Import::new().await;
 
-    // Such a client has the name of its consumer in its note, or only the keys of that consumer.
-    let table = format!("key,client\n{},M-ller\n{},a-b\n", key(50), key(1));
+    // Such a client has only the keys of its consumer.
+    let table = format!("key,client\n{},a-b\n", key(1));
     assert_eq!(import.import(&table, "--source kong").await, 0);
 
-    import
-        .order("PATCH /v1/clients/M-ller", r#"{"note":"Müller"}"#)
-        .await;
-
-    let clients = import
-        .clients_of(&named(&["Möller", "a@b", "a b", "Müller"]), 0)
-        .await;
+    let clients = import.clients_of(&named(&["a/b", "a@b", "a b"]), 0).await;
     assert!(
-        clients[1] == "a-b"
-            && clients[3] == "M-ller"
-            && clients.iter().collect::<BTreeSet<_>>().len() == 4,
+        clients[1] == "a-b" && clients.iter().collect::<BTreeSet<_>>().len() == 3,
         "{clients:?}"
     );
 }

@@ -57,8 +57,14 @@ async fn a_key_works_only_while_its_table_says_so() {
     import.change_key(r#"{"disabled":false}"#).await;
     assert_eq!(
         import.status_after(&row("false")).await,
+        200,
+        "an operator has enabled it"
+    );
+    assert_eq!(import.status_after(&row("true")).await, 200);
+    assert_eq!(
+        import.status_after(&row("false")).await,
         401,
-        "it is still shut off there"
+        "it is shut off anew"
     );
 
     import.change_key(r#"{"disabled":true}"#).await;

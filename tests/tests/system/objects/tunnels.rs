@@ -421,5 +421,5 @@ async fn a_tcp_port_of_the_chart_leads_to_its_service_with_both_proxy_headers() 
     within("a header", stream.read_line(&mut header))
         .await
         .expect("it is read");
-    assert!(header.starts_with("PROXY TCP4 192.0.2.7 "), "{header}");
+    assert_eq!(header, "PROXY TCP4 192.0.2.7 192.0.2.1 4000 543\r\n");
 }

@@ -168,7 +168,7 @@ fn counts_of_earlier_days_on_the_disk_do_not_displace_those_of_a_window_that_a_j
 }
 
 #[test]
-fn usage_from_before_an_upgrade_is_not_saved_as_that_of_other_nodes() {
+fn usage_from_before_joining_counts_once_through_restarts() {
     for at in 0..8 {
         let scene = Scene::within(&["eu"], 8, 100);
         scene.send_requests(at, 15);
@@ -181,13 +181,7 @@ fn usage_from_before_an_upgrade_is_not_saved_as_that_of_other_nodes() {
         scene.run_for(12_000, nothing);
         scene.send_requests(at, 5);
 
-        // Release 0.5.0 adds such a row to what the node has used under its name.
         let rows = saved_rows(&scene.nodes[at]);
-        for row in &rows {
-            let is_of_others = row.used.window_start & QuotaRow::OTHER_NODES_FLAG != 0;
-            assert!(!is_of_others || row.used.used <= 5, "n{at}: {row:?}");
-        }
-
         scene.restart_from(at, &rows);
         assert_eq!(scene.left(at), 80, "n{at}");
     }

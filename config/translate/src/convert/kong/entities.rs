@@ -20,6 +20,17 @@ const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _wor
                            consumer_groups acls keyauth_credentials basicauth_credentials \
                            hmacauth_credentials oauth2_credentials ca_certificates vaults";
 
+/// The fields whose values are not text. One of another type would count as not set.
+const NUMBERS: &str = "connect_timeout read_timeout retries priority regex_priority \
+                       https_redirect_status_code status_code cache_ttl max_age interval \
+                       maximum_expiration";
+const BOOLEANS: &str = "enabled strip_path preserve_host tls_verify hide_credentials key_in_body \
+                        key_in_header key_in_query credentials secret_is_base64 \
+                        hide_client_headers require_content_length echo_downstream \
+                        preflight_continue private_network request_buffering";
+const LISTS_OF_TEXTS: &str = "paths hosts methods protocols";
+const LISTS_OF_TABLES: &str = "sources destinations";
+
 /// The kinds of entities that are read. The field that lists them has the plural as its name.
 const KINDS: [&str; 9] = [
     "service",
@@ -90,7 +101,13 @@ impl Entity {
     pub(super) fn classify(&self, converted: &str, needless: &str, ledger: &mut Ledger) {
         for (field, value) in &self.fields {
             let origin = self.origin(field);
-            if is_empty(value) || has_word(needless, field) || has_word(DESCRIBING, field) {
+            if is_empty(value) || field.starts_with("x-") || has_word(DESCRIBING, field) {
+                ledger.needless(&origin);
+            } else if let Some(expected) = expected_type(field, value) {
+                ledger.close(&origin, &format!("invalid value: expected {expected}"));
+            } else if has_word(NUMBERS, field) && value.is_string() {
+                ledger.differs(&origin, "Kong's default is used in place of this variable");
+            } else if has_word(needless, field) {
                 ledger.needless(&origin);
             } else if has_word(converted, field) {
                 ledger.converted(&origin);
@@ -111,6 +128,20 @@ impl Entity {
             owners: BTreeMap::new(),
             serial: self.serial,
         }
+    }
+
+    /// Returns each object in the list `field` as a Kong entity of its own.
+    pub(super) fn parts(&self, field: &str) -> Vec<Self> {
+        let items = self.get(field).as_array().into_iter().flatten();
+        items
+            .filter_map(Value::as_object)
+            .map(|fields| Self {
+                place: format!("{field}, {}", self.place),
+                fields: fields.clone(),
+                owners: BTreeMap::new(),
+                serial: self.serial,
+            })
+            .collect()
     }
 
     /// Returns the tables that `field` lists, and reports it if it has anything else.
@@ -193,8 +224,30 @@ pub(super) fn has_word(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|listed| listed == word)
 }
 
+/// Returns what a field has to be, if `value` is something else.
+fn expected_type(field: &str, value: &Value) -> Option<&'static str> {
+    let is_variable = value.as_str().is_some_and(|text| text.contains('$'));
+    let is_list_of_tables = || {
+        let items = value.as_array();
+        items.is_some_and(|items| items.iter().all(Value::is_object))
+    };
+
+    if has_word(BOOLEANS, field) && !value.is_boolean() {
+        Some("`true` or `false`")
+    } else if has_word(NUMBERS, field) && !value.is_number() && !is_variable {
+        Some("a number")
+    } else if has_word(LISTS_OF_TEXTS, field) && texts_of(value).is_empty() {
+        Some("a list of strings")
+    } else if has_word(LISTS_OF_TABLES, field) && !is_list_of_tables() {
+        Some("a list of objects")
+    } else {
+        None
+    }
+}
+
 fn is_empty(value: &Value) -> bool {
     match value {
+        Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(members) => members.values().all(is_empty),
         value => value.is_null(),
@@ -373,20 +426,12 @@ pub(super) fn owned<'e>(
 /// Parses the numbers and booleans that templates have left in quotes. They would otherwise count
 /// as not set.
 fn parse_quoted_values(fields: &mut Map<String, Value>) {
-    /// The fields whose values are numbers or booleans.
-    const TYPED: &str = "connect_timeout read_timeout retries priority regex_priority \
-                         https_redirect_status_code status_code cache_ttl max_age interval \
-                         maximum_expiration enabled strip_path preserve_host tls_verify \
-                         hide_credentials key_in_body key_in_header key_in_query credentials \
-                         secret_is_base64 hide_client_headers require_content_length \
-                         echo_downstream preflight_continue private_network";
-
     for (name, value) in fields {
         match value {
             Value::Object(inner) if has_word("healthchecks active healthy", name) => {
                 parse_quoted_values(inner)
             }
-            Value::String(text) if has_word(TYPED, name) => {
+            Value::String(text) if has_word(NUMBERS, name) || has_word(BOOLEANS, name) => {
                 if let Ok(typed @ (Value::Number(_) | Value::Bool(_))) = serde_json::from_str(text)
                 {
                     *value = typed;

@@ -1,7 +1,7 @@
 //! Finds the Kong plugins that apply to a route, and converts them. Other modules convert the
 //! transformer plugins and the plugins that authenticate, authorize or limit callers.
 
-use super::{Converter, entities::Entity, transformers::Edits};
+use super::{Converter, entities::Entity, streams, transformers::Edits};
 use crate::convert::{
     ledger::Origin,
     toml_text::{Keys, duration, text},
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The Kong plugins that only observe traffic, for logs, metrics or traces.
-const OBSERVING: [&str; 11] = [
+pub(super) const OBSERVING: [&str; 11] = [
     "prometheus",
     "file-log",
     "http-log",
@@ -39,7 +39,7 @@ pub(super) type Plugins = BTreeMap<String, Plugin>;
 impl Converter<'_> {
     /// Converts all plugins of a Kong route into route keys.
     pub(super) fn policies(&mut self, route: &Entity, service: Option<&Entity>) -> Keys {
-        let (mut plugins, consumer_plugins) = self.plugins_of(route, service);
+        let (mut plugins, consumer_plugins) = self.plugins_of(route, service, |_| true);
         let mut edits = Edits::default();
         let mut keys = self.access(&mut plugins, consumer_plugins, &mut edits);
         let mut max_body = Value::from("unlimited");
@@ -59,10 +59,7 @@ impl Converter<'_> {
                 "correlation-id" => self.correlation_id(origin, config, &mut edits),
                 "request-transformer" => keys.extend(self.request_transformer(config, &mut edits)),
                 "response-transformer" => self.response_transformer(config, &mut edits),
-                name if OBSERVING.contains(&name) => self.ledger.differs(
-                    origin,
-                    "shoal has built-in metrics, access logs and tracing; see `[telemetry]`",
-                ),
+                name if OBSERVING.contains(&name) => self.note_observing(origin),
                 _ => self.ledger.close(
                     origin,
                     "this plugin cannot be converted and may affect security",
@@ -75,15 +72,37 @@ impl Converter<'_> {
         keys
     }
 
+    pub(super) fn note_observing(&mut self, plugin: &Origin) {
+        let how = "shoal has built-in metrics, access logs and tracing; see `[telemetry]`";
+        self.ledger.differs(plugin, how);
+    }
+
+    /// Returns the plugins of a route for TCP or TLS. A global one counts only if its `protocols`
+    /// say so, as the defaults of `ip-restriction` do.
+    pub(super) fn stream_plugins(&mut self, route: &Entity, service: &Entity) -> Plugins {
+        let runs = |plugin: &Entity| match &plugin.texts("protocols")[..] {
+            _ if !plugin.owners.is_empty() => true,
+            [] => plugin.name() == "ip-restriction",
+            listed => listed.iter().any(|it| streams::PROTOCOLS.contains(&&**it)),
+        };
+
+        self.plugins_of(route, Some(service), runs).0
+    }
+
     /// Returns the plugins that run on a route for all callers, and those for single consumers and
     /// groups.
-    fn plugins_of(&mut self, route: &Entity, service: Option<&Entity>) -> (Plugins, Vec<Plugin>) {
+    fn plugins_of(
+        &mut self,
+        route: &Entity,
+        service: Option<&Entity>,
+        runs: impl Fn(&Entity) -> bool,
+    ) -> (Plugins, Vec<Plugin>) {
         let mut all: Vec<&Entity> = self
             .entities
             .plugins
             .iter()
             .filter(|plugin| applies_to(plugin, "route", Some(route)))
-            .filter(|plugin| applies_to(plugin, "service", service))
+            .filter(|plugin| applies_to(plugin, "service", service) && runs(plugin))
             .collect();
 
         // The most specific instance comes last, and so replaces the others. The order is: global,
@@ -140,7 +159,7 @@ impl Converter<'_> {
         }
     }
 
-    fn ip_restriction(&mut self, origin: &Origin, config: &Entity) -> Keys {
+    pub(super) fn ip_restriction(&mut self, origin: &Origin, config: &Entity) -> Keys {
         config.classify(
             "allow deny whitelist blacklist",
             "status message",
@@ -215,8 +234,19 @@ impl Converter<'_> {
              share responses to authenticated requests between callers",
         );
 
+        let needless = "strategy memory redis content_type response_code request_method \
+                        cache_control storage_ttl ignore_uri_case response_headers \
+                        vary_query_params";
+        config.classify("cache_ttl vary_headers", needless, &mut self.ledger);
+
         let seconds = config.get("cache_ttl").as_u64().unwrap_or(300);
-        json!({ "ttl": duration(seconds.saturating_mul(1_000)) })
+        let mut cache = json!({ "ttl": duration(seconds.saturating_mul(1_000)) });
+        let vary = config.texts("vary_headers");
+        if !vary.is_empty() {
+            cache["vary"] = vary.into();
+        }
+
+        cache
     }
 
     fn correlation_id(&mut self, origin: &Origin, config: &Entity, edits: &mut Edits) {
@@ -225,6 +255,7 @@ impl Converter<'_> {
             "the ID is always a UUID and overwrites any ID sent by the caller",
         );
 
+        config.classify("header_name echo_downstream", "generator", &mut self.ledger);
         let header = config
             .text("header_name")
             .unwrap_or_else(|| "kong-request-id".into())

@@ -6,6 +6,7 @@ use super::{
     entities::{Entity, texts_of},
     expressions::{self, Alternative},
     services::{DefinedService, ServiceOptions, deadlines},
+    streams,
 };
 use crate::convert::{
     comment::Comment,
@@ -99,10 +100,35 @@ struct RoutePath {
 }
 
 impl Converter<'_> {
-    /// Converts all Kong routes into rules, in order of precedence.
+    /// Converts all Kong routes. Returns the rules of those for HTTP, in order of precedence.
     pub(super) fn rules(&mut self) -> Vec<Rule> {
         let mut ranked = Vec::new();
+        let mut of_streams = Vec::new();
         for route in &self.entities.routes {
+            let service = self.entities.service_of(route);
+            if let Some(service) = service.filter(|service| service.get("enabled") == false) {
+                self.ledger.needless(&service.origin("enabled"));
+                continue;
+            }
+
+            let protocols = route.texts("protocols");
+            if protocols
+                .iter()
+                .any(|it| streams::PROTOCOLS.contains(&it.as_str()))
+            {
+                of_streams.push(route);
+                continue;
+            }
+            if protocols == ["udp"] {
+                let what = "shoal does not proxy UDP, so this route is not served";
+                self.ledger.lost(&route.origin("protocols"), what);
+                let comments = self.ledger.take_comments();
+                self.output
+                    .head
+                    .extend(comments.iter().map(ToString::to_string));
+                continue;
+            }
+
             let expression = route.get("expression").as_str().unwrap_or_default();
             if expression.is_empty() {
                 ranked.extend(self.route(route, None));
@@ -116,6 +142,7 @@ impl Converter<'_> {
             }
         }
 
+        self.add_tunnels(&of_streams);
         ranked.sort_by_key(|entry| Reverse(entry.rank));
         with_prefix_rules(ranked)
     }
@@ -123,22 +150,6 @@ impl Converter<'_> {
     /// Converts a Kong route into one rule for each of its paths.
     fn route(&mut self, route: &Entity, expression: Option<&Alternative>) -> Vec<RankedRule> {
         let service = self.entities.service_of(route);
-        if let Some(service) = service
-            && service.get("enabled") == false
-        {
-            self.ledger.needless(&service.origin("enabled"));
-            return Vec::new();
-        }
-
-        let protocols = route.texts("protocols");
-        if !protocols.is_empty() && !protocols.iter().any(|protocol| is_over_http(protocol)) {
-            self.ledger.lost(
-                &route.origin("protocols"),
-                "only HTTP routes are converted; for TCP and TLS, add a `[[tunnel]]`",
-            );
-            return Vec::new();
-        }
-
         let parts = self.route_parts(route, service, expression);
         let mut paths = route.texts("paths");
         if paths.is_empty() {
@@ -156,6 +167,10 @@ impl Converter<'_> {
         expression: Option<&'r Alternative>,
     ) -> RouteParts<'r> {
         route.classify(CONVERTED, NEEDLESS, &mut self.ledger);
+        if !route.texts("protocols").iter().all(|it| is_over_http(it)) {
+            let why = "unknown protocol that may affect security";
+            self.ledger.close(&route.origin("protocols"), why);
+        }
         if route.owners.contains_key("service") && service.is_none() {
             self.ledger.close_always(
                 &route.origin("service"),
@@ -382,6 +397,11 @@ impl Converter<'_> {
 
     /// Converts the header conditions of a Kong route. Kong compares the values case-insensitively.
     fn header_conditions(&mut self, route: &Entity) -> Map<String, Value> {
+        if !route.texts("headers").is_empty() {
+            let why = "invalid value: expected an object with a list for each header";
+            self.ledger.close(&route.origin("headers"), why);
+        }
+
         let mut conditions = Map::new();
         for (name, values) in route.get("headers").as_object().into_iter().flatten() {
             let values = texts_of(values);
@@ -600,7 +620,7 @@ fn is_plain_path(path: &str) -> bool {
 }
 
 fn is_over_http(protocol: &str) -> bool {
-    matches!(protocol.trim_end_matches('s'), "http" | "grpc" | "ws")
+    matches!(protocol, "http" | "grpc" | "ws") || is_over_tls(protocol)
 }
 
 fn is_over_tls(protocol: &str) -> bool {

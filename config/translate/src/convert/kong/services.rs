@@ -15,6 +15,9 @@ const NEEDLESS: &str = "enabled write_timeout tls_verify tls_verify_depth ca_cer
 /// Kong's default for the timeouts of a service.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
+/// Stands for a protocol that the converter does not know. No endpoint may have it.
+const UNKNOWN_SCHEME: &str = "unknown://";
+
 /// The settings that Kong has on a route, and shoal on a service.
 #[derive(Clone, Copy)]
 pub(super) struct ServiceOptions {
@@ -48,8 +51,11 @@ impl<'u> ServiceUrl<'u> {
         let scheme = match protocol {
             "grpc" => "h2c://",
             "https" | "grpcs" | "wss" => "https://",
+            "tcp" => "tcp://",
+            "tls" => "tls://",
+            "http" | "ws" => "http://",
             "" => "",
-            _ => "http://",
+            _ => UNKNOWN_SCHEME,
         };
 
         let without_query = rest.split('?').next().unwrap_or_default();
@@ -88,7 +94,11 @@ impl Converter<'_> {
                 &service.origin("url"),
                 "the environment variable must contain an address without a path",
             );
-        } else if url.scheme == "https://" && service.get("tls_verify") != true {
+        } else if url.scheme == UNKNOWN_SCHEME {
+            let why = "unknown protocol: expected HTTP, gRPC, WebSocket, TCP or TLS";
+            self.ledger.close_always(&service.origin("protocol"), why);
+        } else if ["https://", "tls://"].contains(&url.scheme) && service.get("tls_verify") != true
+        {
             self.ledger.differs(
                 &service.origin("url"),
                 "shoal verifies the endpoint's certificate; see `tls.ca` and `tls.server_name`",
@@ -124,6 +134,15 @@ impl Converter<'_> {
         }
     }
 
+    /// Defines the shoal service for the Kong service of a tunnel, and returns its name.
+    pub(super) fn define_stream_service(&mut self, service: &Entity) -> String {
+        let options = ServiceOptions {
+            keeps_host: true,
+            has_base_path: false,
+        };
+        self.define_service(service, options).name
+    }
+
     /// Converts a Kong upstream, which balances requests over its targets, into the keys of a
     /// service.
     fn upstream(&mut self, upstream: &Entity, scheme: &str, service: &Entity) -> Keys {
@@ -143,11 +162,23 @@ impl Converter<'_> {
         };
 
         let targets: Vec<&Entity> = owned(&self.entities.targets, "upstream", upstream).collect();
+        for target in &targets {
+            // `failover` is not converted, which matters only if it is on.
+            let needless = if target.get("failover") == true {
+                ""
+            } else {
+                "failover"
+            };
+            target.classify("target weight upstream", needless, &mut self.ledger);
+        }
+
         let mut keys: Keys = vec![
             ("endpoints", endpoints(&targets, scheme).into()),
             ("balance", self.balance(upstream)),
-            ("retry", retry),
         ];
+        if !["tcp://", "tls://"].contains(&scheme) || service.get("retries") == 0 {
+            keys.push(("retry", retry));
+        }
         if let Some(health) = self.health(upstream) {
             keys.push(("health", health));
         }
@@ -184,7 +215,16 @@ impl Converter<'_> {
 
     /// Converts the active health check of an upstream. An interval of zero turns it off.
     fn health(&mut self, upstream: &Entity) -> Option<Value> {
-        let active = &upstream.get("healthchecks")["active"];
+        let checks = upstream.part("healthchecks", format!("healthchecks, {}", upstream.place));
+        checks.classify("active", "passive threshold", &mut self.ledger);
+
+        let active = checks.part("active", checks.place.clone());
+        let needless = "concurrency headers https_sni https_verify_certificate timeout unhealthy";
+        active.classify("type http_path healthy", needless, &mut self.ledger);
+        let healthy = active.part("healthy", checks.place.clone());
+        healthy.classify("interval", "http_statuses successes", &mut self.ledger);
+
+        let active = checks.get("active");
         let seconds = active["healthy"]["interval"].as_f64()?;
         if seconds <= 0.0 {
             return None;

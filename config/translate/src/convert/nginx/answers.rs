@@ -321,7 +321,7 @@ impl<'a> Converter<'a> {
 
         let added_type = requests
             .scope
-            .all(&["add_header"])
+            .added_headers()
             .into_iter()
             .find(|header| header.arg(0).eq_ignore_ascii_case("content-type"));
         let content_type = match added_type {

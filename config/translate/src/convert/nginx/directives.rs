@@ -88,7 +88,7 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
          ssl_reject_handshake underscores_in_headers",
     ),
     ("hstv", 1, MANY, "ssl_protocols"),
-    ("hsli", 1, 1, "root gzip"),
+    ("hsli", 1, 1, "root gzip add_header_inherit"),
     ("hsli", 1, 2, "expires"),
     ("hsli", 2, 3, "add_header"),
     ("hsli", 2, MANY, "error_page"),
@@ -114,12 +114,14 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
         "index limit_req proxy_next_upstream proxy_cookie_flags proxy_cache_valid proxy_cache_key \
          proxy_cache_bypass proxy_no_cache proxy_cache_use_stale",
     ),
-    ("u", 0, 2, "least_conn ip_hash hash random"),
+    ("u", 0, 2, "least_conn least_time ip_hash hash random"),
+    ("u", 1, MANY, "sticky"),
     ("u", 1, MANY, "server keepalive_timeout"),
     ("t", 2, 2, "limit_conn_zone"),
     ("v", 1, 1, "proxy_pass"),
     ("v", 2, 2, "set"),
     ("tv", 2, 2, "limit_conn"),
+    ("tv", 1, MANY, "ssl_alpn"),
     (
         "tv",
         1,
@@ -169,7 +171,13 @@ const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit
                         http2_max_concurrent_streams http2_chunk_size http2_body_preread_size \
                         http2_recv_timeout http2_idle_timeout client_body_in_single_buffer \
                         fastcgi_buffers fastcgi_buffer_size fastcgi_read_timeout \
-                        fastcgi_cache_path uwsgi_read_timeout recursive_error_pages";
+                        fastcgi_cache_path uwsgi_read_timeout recursive_error_pages \
+                        working_directory keepalive_min_timeout ssl_object_cache_inheritable \
+                        ssl_certificate_cache proxy_ssl_certificate_cache \
+                        grpc_ssl_certificate_cache ssl_certificate_compression proxy_socket_rcvbuf \
+                        proxy_socket_sndbuf grpc_socket_rcvbuf grpc_socket_sndbuf json_max_depth \
+                        add_trailer_inherit worker_connections use multi_accept accept_mutex \
+                        accept_mutex_delay debug_connection worker_aio_requests epoll_events";
 
 /// Pairs of an argument and the nginx directives that, with this argument, ask for what shoal does
 /// anyway.
@@ -192,7 +200,13 @@ const DIFFERENT: &[(&str, &str)] = &[
         "log_format",
         "shoal logs JSON to standard output; see `format` in `[telemetry.access_log]`",
     ),
-    ("client_header_timeout large_client_header_buffers", "the listener's `bounds` apply instead"),
+    (
+        "client_header_timeout large_client_header_buffers max_headers",
+        "the listener's `bounds` apply instead",
+    ),
+    ("early_hints", "an endpoint's early hints are passed on without a condition"),
+    ("proxy_pass_trailers", "an endpoint's trailers are always passed on"),
+    ("client_body_early_read", "the route is chosen before the body is read"),
     ("etag", "static files are always served with an `ETag`"),
     ("chunked_transfer_encoding", "responses of unknown length always use chunked encoding"),
     (
@@ -253,6 +267,7 @@ const LOST: &[(&str, &str)] = &[
     ("mirror mirror_request_body", "set the route's `mirror` to a service instead"),
     ("brotli brotli_types brotli_comp_level", "set `compress = true` to enable Brotli"),
     ("http3 quic_retry quic_gso quic_bpf", "HTTP/3 is not supported"),
+    ("ssl_ech_file", "Encrypted ClientHello is not supported"),
     ("gunzip", "shoal does not decompress responses"),
     (
         "sub_filter sub_filter_once sub_filter_types sub_filter_last_modified",
@@ -323,9 +338,9 @@ fn treatment_in_stream(name: &str, args: &[String]) -> Option<Treatment> {
         "proxy_download_rate" | "proxy_upload_rate" => {
             Treatment::Lost("shoal does not limit bandwidth")
         }
-        "ssl_alpn" | "proxy_ssl_alpn" => {
-            Treatment::Lost("tunnels do not negotiate a protocol by ALPN")
-        }
+        "proxy_ssl_alpn" => Treatment::Differs(
+            "endpoints are offered the protocol that the caller has chosen; see the tunnel's `alpn`",
+        ),
         "health_check" | "health_check_timeout" | "match" => {
             Treatment::Lost("set the service's `health` instead")
         }
@@ -348,6 +363,12 @@ fn treatment_by_module(name: &str) -> Treatment {
         Treatment::Differs("configure tracing in `[telemetry]`")
     } else if name.contains("lua") || name.starts_with("js_") || name.starts_with("perl") {
         Treatment::Closes("scripting is not supported")
+    } else if name.starts_with("tunnel_") {
+        Treatment::Closes("shoal is no forward proxy, and refuses CONNECT")
+    } else if name == "json_set" {
+        Treatment::Closes(
+            "variables cannot be read from JSON; see a route's `lookup` and `require`",
+        )
     } else if name == "ssi" || name.starts_with("ssi_") {
         Treatment::Closes(
             "server-side includes are not supported; SSI commands would be exposed to callers",

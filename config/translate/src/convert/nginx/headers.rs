@@ -334,7 +334,7 @@ impl<'a> Converter<'a> {
     /// `respond`, which has its own key for the content type.
     fn added_headers(&mut self, requests: &RequestSet<'a>, responds: bool) -> AddedHeaders {
         let mut added = AddedHeaders::default();
-        for directive in requests.scope.all(&["add_header"]) {
+        for directive in requests.scope.added_headers() {
             let name = directive.arg(0).to_ascii_lowercase();
             let value = requests.resolve(directive.arg(1));
             self.ledger.converted(&directive.origin);
@@ -665,7 +665,7 @@ fn map_key_pattern(key: &str) -> String {
 
 /// Returns the `add_header` of the response header `name`, or else the `expires` in effect.
 fn directive_of_header<'a>(requests: &RequestSet<'a>, name: &str) -> Option<&'a Directive> {
-    let mut added = requests.scope.all(&["add_header"]).into_iter();
+    let mut added = requests.scope.added_headers().into_iter();
     added
         .find(|directive| directive.arg(0).eq_ignore_ascii_case(name))
         .or(requests.scope.one("expires"))
@@ -676,8 +676,8 @@ fn always_added_only_by<'a>(
     requests: &RequestSet<'a>,
     others: &RequestSet<'a>,
 ) -> Vec<&'a Directive> {
-    let of_others = others.scope.all(&["add_header"]);
-    let mut added = requests.scope.all(&["add_header"]);
+    let of_others = others.scope.added_headers();
+    let mut added = requests.scope.added_headers();
     added.retain(|directive| {
         directive.arg(2) == "always" && !of_others.iter().any(|other| other.args == directive.args)
     });

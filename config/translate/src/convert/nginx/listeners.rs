@@ -267,8 +267,8 @@ impl<'a> Converter<'a> {
         if let Some(listen) = socket.proxy_protocol {
             self.ledger.differs(
                 &listen.origin,
-                "the PROXY protocol header is only accepted from networks in `proxy_protocol`, and \
-                 its address is always used as the client IP",
+                "connections from outside the networks in `proxy_protocol` are refused, and the \
+                 address in the PROXY header is always used as the client IP",
             );
 
             let senders = if trusted.is_empty() {

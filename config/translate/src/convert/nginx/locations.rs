@@ -1,6 +1,6 @@
 //! Orders the locations of an nginx `server` block by precedence: exact matches, then the longest
-//! prefix if it has `^~`, then the first matching regular expression, and finally the longest
-//! prefix.
+//! prefix if it has `^~`, then the first matching regular expression, then the first predicate
+//! (`location $variable`), and finally the longest prefix.
 //!
 //! A location that cannot be converted is closed: its routes answer 503.
 
@@ -35,6 +35,8 @@ pub(super) enum Modifier {
     /// A prefix location with `^~`, which wins over regular expressions.
     BeforeExpressions,
     Expression,
+    /// `location $variable`, which takes the requests for which the variable is set.
+    Predicate,
     Prefix,
     /// The redirect that nginx makes from `/a` to a location `/a/` that has `proxy_pass`.
     AddsSlash,
@@ -155,9 +157,15 @@ impl<'a> Converter<'a> {
             children.extend(self.read_location(directive, &outer));
         }
 
-        let (own_expressions, literal): (Vec<_>, Vec<_>) = children
-            .into_iter()
-            .partition(|location| location.modifier == Modifier::Expression);
+        // Predicates are tried like expressions, after all of them.
+        children.sort_by_key(|location| location.modifier == Modifier::Predicate);
+        let (own_expressions, literal): (Vec<_>, Vec<_>) =
+            children.into_iter().partition(|location| {
+                matches!(
+                    location.modifier,
+                    Modifier::Expression | Modifier::Predicate
+                )
+            });
 
         let mut expressions = Vec::new();
         for location in own_expressions {
@@ -271,8 +279,9 @@ impl<'a> Converter<'a> {
         let has_own_groups = pattern.contains('(');
         let mut locations = Vec::new();
         for (paths, captures) in alternatives {
-            // No request reaches a location such as `location api/`.
             if !paths.start().starts_with('/') {
+                let what = "no request reaches this location, because its path has no leading `/`";
+                self.ledger.lost(&directive.origin, what);
                 continue;
             }
 
@@ -307,6 +316,25 @@ impl<'a> Converter<'a> {
                  path and convert again",
             );
             return PathMatch::plain(Modifier::Exact, outer.paths.clone());
+        }
+
+        // Only a later nginx can give a meaning to other signs at the start.
+        let is_path = pattern.starts_with(|c: char| c.is_alphanumeric() || "/@.".contains(c));
+        let has_modifier = directive.args.len() > 1;
+        if operator.is_empty() && (!is_path || has_modifier) {
+            let (modifier, why) = if pattern.starts_with('$') {
+                let why = "no route can match on this variable; write the location as `if` in the \
+                           locations whose requests it takes, and convert again";
+                (Modifier::Predicate, why)
+            } else {
+                (
+                    Modifier::Exact,
+                    "unknown kind of location that may take any request",
+                )
+            };
+
+            self.ledger.close_always(&directive.origin, why);
+            return PathMatch::plain(modifier, outer.paths.clone());
         }
 
         match operator {

@@ -58,6 +58,11 @@ pub(super) fn entries(map: &Directive) -> Option<Entries<'_>> {
         return None;
     }
 
+    let mut parameters = map.block.iter().filter(|entry| entry.args.is_empty());
+    if parameters.any(|entry| !["hostnames", "volatile"].contains(&entry.name())) {
+        return None;
+    }
+
     let has_hostnames = map
         .block
         .iter()

@@ -3,6 +3,7 @@
 
 use super::{
     directives::{BlockKind, Treatment, treatment},
+    parameters::unknown_parameter,
     syntax::Directive,
 };
 use crate::convert::ledger::Ledger;
@@ -36,6 +37,15 @@ impl<'a> Block<'a> {
             if directive.name() == "include" {
                 block.record_missing_include(directive, kind, ledger);
                 continue;
+            }
+
+            if let Some(parameter) = unknown_parameter(directive) {
+                let why = format!("unknown parameter `{parameter}` that may affect security");
+                ledger.close(origin, &why);
+            }
+            if directive.name() == "events" {
+                let inner = Self::read(&directive.block, kind, ledger);
+                ledger.reasons.extend(inner.closing_reasons);
             }
 
             match treatment(directive.name(), &directive.args, kind) {
@@ -120,7 +130,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the directives with these names from the innermost block that has any. That is how
-    /// nginx inherits: one `add_header` in a location cancels all those of its server.
+    /// nginx inherits: one `allow` in a location cancels all those of its server.
     pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
         for block in self.0.iter().rev() {
             let mut found: Vec<_> = names
@@ -135,6 +145,24 @@ impl<'a> Scope<'a> {
         }
 
         Vec::new()
+    }
+
+    /// Returns each `add_header` in effect, as `add_header_inherit` has them inherited.
+    pub(super) fn added_headers(&self) -> Vec<&'a Directive> {
+        let mut headers = Vec::new();
+        let mut mode = "on";
+        for block in &self.0 {
+            mode = block
+                .one("add_header_inherit")
+                .map_or(mode, |own| own.arg(0));
+            let own = block.all("add_header");
+            if mode == "off" || (mode != "merge" && !own.is_empty()) {
+                headers.clear();
+            }
+            headers.splice(0..0, own.iter().copied());
+        }
+
+        headers
     }
 
     /// Returns the directive `name` in effect: the last one in the innermost block that has any.

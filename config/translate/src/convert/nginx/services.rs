@@ -40,6 +40,14 @@ impl<'a> Converter<'a> {
             keys.push(("host", text(host)));
         }
 
+        if pass.name() == "proxy_pass"
+            && let Some(version) = requests.scope.one("proxy_http_version")
+            && version.arg(0) == "2"
+        {
+            self.ledger.converted(&version.origin);
+            keys.push(("protocol", "h2".into()));
+        }
+
         if destination.scheme == "https" {
             let tls = self.service_tls(requests, pass);
             if !tls.is_empty() {
@@ -173,14 +181,19 @@ impl<'a> Converter<'a> {
             endpoints.push(self.upstream_endpoint(server, destination));
         }
 
+        for server in block.all("server").iter().filter(|it| it.has_arg("drain")) {
+            let how = "this server is left out, so it loses the callers that are bound to it";
+            self.ledger.differs(&server.origin, how);
+        }
+
         let mut keys: Keys = vec![("endpoints", endpoints.into())];
 
         // Every other directive that is converted in an `upstream` chooses the balancing method.
-        let balancing_method = block
+        let mut methods = block
             .in_order
             .iter()
-            .find(|directive| !["server", "keepalive_timeout"].contains(&directive.name()));
-        if let Some(method) = balancing_method {
+            .filter(|directive| !["server", "keepalive_timeout"].contains(&directive.name()));
+        if let Some(method) = block.one("sticky").or(methods.next().copied()) {
             keys.push(("balance", self.upstream_balance(method)));
         }
 
@@ -221,6 +234,21 @@ impl<'a> Converter<'a> {
         match method.name() {
             // With arguments, it is `random two`, which takes the less busy of two servers.
             "random" if method.args.is_empty() => "round_robin".into(),
+            "least_time" => "peak_ewma".into(),
+            "sticky" if method.arg(0) == "cookie" => {
+                self.ledger.differs(
+                    &method.origin,
+                    "the cookie has other values and attributes, so callers are assigned anew",
+                );
+                json!({ "cookie": text(method.arg(1)) })
+            }
+            "sticky" => {
+                self.ledger.lost(
+                    &method.origin,
+                    "only `sticky cookie` is converted; see `hash` in the service's `balance`",
+                );
+                "round_robin".into()
+            }
             "least_conn" | "random" => "least_requests".into(),
             "ip_hash" => {
                 self.ledger.differs(
@@ -247,7 +275,9 @@ impl<'a> Converter<'a> {
 
 pub(super) fn active_servers<'a>(upstream: &Block<'a>) -> Vec<&'a Directive> {
     let servers = upstream.all("server").iter().copied();
-    servers.filter(|server| !server.has_arg("down")).collect()
+    servers
+        .filter(|server| !server.has_arg("down") && !server.has_arg("drain"))
+        .collect()
 }
 
 /// Returns a name for the service of `requests`: a segment of their path, or a part of their host.

@@ -332,6 +332,12 @@ impl<'a> Converter<'a> {
         {
             let default = &servers[listener.default].scope;
             keys.extend(self.relay_keys(&server.scope, default, pass, address));
+            if listener.is_tls
+                && let Some(alpn) = server.scope.one("ssl_alpn")
+            {
+                self.ledger.converted(&alpn.origin);
+                keys.push(("alpn", alpn.args.iter().map(|name| text(name)).collect()));
+            }
         } else if closed.is_empty() {
             heading += ", which refuses these connections";
             keys.extend(self.output.refusing_keys());

@@ -13,6 +13,7 @@ use crate::objects::{
         },
     },
     status::{condition, holds_unless},
+    unknown_fields::{UnknownFields, item_path},
 };
 use config::{CertificateFiles, documents::ObjectFiles};
 use serde_json::{Value, json};
@@ -55,7 +56,7 @@ pub(in crate::objects) struct Listener {
     /// Why the condition `Accepted` is false.
     pub(in crate::objects) refused: Option<Problem>,
     /// Another cause for that, with which the listener still holds its port and host, so that no
-    /// other listener terminates its connections.
+    /// other listener gets its connections.
     blocked: Option<Problem>,
     /// Why the condition `ResolvedRefs` is false.
     unresolved: Option<Problem>,
@@ -112,6 +113,13 @@ impl<'a> ListenerGroup<'a> {
         }
 
         Self { owner, listeners }
+    }
+
+    /// Closes the listeners that the `unknown` fields of their owner may affect.
+    pub(super) fn block_unknown(&mut self, unknown: &UnknownFields) {
+        for (position, listener) in self.listeners.iter_mut().enumerate() {
+            listener.block(unknown.affecting(&item_path(&[("listeners", position)])));
+        }
     }
 }
 
@@ -254,6 +262,11 @@ impl Listener {
                            Passthrough would bypass; use a port that `perPort` exempts";
             self.blocked = Some(Problem::new(Reason::UnsupportedValue, message));
         }
+    }
+
+    /// Closes the listener if there is a `problem`. It keeps an earlier one.
+    pub(super) fn block(&mut self, problem: Option<Problem>) {
+        self.blocked = self.blocked.take().or(problem);
     }
 
     /// Returns why the condition `Accepted` is false.

@@ -14,6 +14,7 @@ use crate::{
         problem::Reason,
         specs::ingress::Ingress,
         table::Table,
+        unknown_fields::UnknownFields,
     },
 };
 use serde_json::{Value, json};
@@ -131,6 +132,11 @@ impl Canary {
                 .find(|other| other.host == path.host && other.path == path.path);
 
             if let Some(same_path) = same_path {
+                let unknown = UnknownFields::find(body, &ingress.spec, cx);
+                if unknown.affecting(&same_path.place).is_some() {
+                    return None;
+                }
+
                 let canary = Self::read(&body.key, &ingress, &same_path, cx).ok()?;
                 return canary.backend.has_pods(cx).then_some(canary);
             }

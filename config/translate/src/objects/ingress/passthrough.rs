@@ -82,6 +82,7 @@ impl IngressTranslation<'_, '_> {
     ) -> Result<BuiltPart, IngressError> {
         let Self { key, cx, .. } = *self;
         self.check_bypasses_nothing(facts)?;
+        self.check_understood(None)?;
         let root = self.root_of(host)?;
 
         tunnel.extras.takes_defaults = true;

@@ -99,6 +99,8 @@ impl IngressTranslation<'_, '_> {
     /// Returns an error if a snippet, another Ingress or the path itself keeps these requests from
     /// being served.
     fn check_servable(&self, placement: &Placement<'_>) -> Result<(), IngressError> {
+        self.check_understood(placement.path)?;
+
         if self.passthrough.is_some() && placement.host.written.is_empty() {
             return Err(IngressError::PassthroughWithoutHost);
         }

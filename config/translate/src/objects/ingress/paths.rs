@@ -18,6 +18,7 @@ use crate::{
         specs::ingress::{Ingress, IngressBackend, PathType},
         table::Table,
         text, texts,
+        unknown_fields::{Step, item_path},
     },
 };
 use std::collections::BTreeMap;
@@ -30,14 +31,18 @@ pub(super) struct IngressPath {
     pub(super) path: String,
     pub(super) kind: PathType,
     pub(super) backend: IngressBackend,
+    /// Where the path stands in the `spec`. Empty for a fallback.
+    pub(super) place: Vec<Step>,
 }
 
 impl IngressPath {
     /// Returns the paths that an Ingress lists, followed by the fallback paths of its hosts.
     pub(super) fn all_of(ingress: &Ingress) -> Vec<Self> {
         let mut paths: Vec<Self> = Vec::new();
-        for rule in &ingress.spec.rules {
-            paths.extend(rule.http.paths.iter().map(|written| Self {
+        for (number, rule) in ingress.spec.rules.iter().enumerate() {
+            let listed = rule.http.paths.iter().enumerate();
+            paths.extend(listed.map(|(position, written)| Self {
+                place: item_path(&[("rules", number), ("http.paths", position)]),
                 host: rule.host.to_ascii_lowercase(),
                 path: if written.path.is_empty() {
                     "/".into()
@@ -72,6 +77,7 @@ impl IngressPath {
             host,
             path: "/".into(),
             kind: PathType::Fallback,
+            place: Vec::new(),
             backend,
         }
     }

@@ -1,4 +1,4 @@
-//! Translates the filters and timeouts of an HTTPRoute or GRPCRoute rule into shoal route keys.
+//! Translates the filters, timeouts and retries of an HTTPRoute or GRPCRoute rule into route keys.
 
 use super::{
     SocketGroup,
@@ -9,7 +9,7 @@ use crate::{
     objects::{
         error::RuleError,
         part::RouteDraft,
-        specs::route::{Cors, HeaderModifier, PathModifier, Redirect, Timeouts},
+        specs::route::{Cors, HeaderModifier, PathModifier, Redirect, Retry, Timeouts},
         table::Table,
     },
 };
@@ -24,6 +24,12 @@ const SAFE_HEADERS: [&str; 1] = ["accept"];
 
 /// The default `maxAge` of a CORS filter in Gateway API, in seconds.
 const CORS_MAX_AGE_DEFAULT: u64 = 5;
+
+/// The most retries that `retry.max` allows. A rule's `attempts` is only an upper bound.
+const RETRIES_MAX: u32 = 10;
+
+/// How many times as long as a rule's `backoff` the delay between retries can grow.
+const BACKOFF_GROWTH_MAX: u64 = 10;
 
 /// Converts a header modifier filter into route keys. `side` is `request` or `response`.
 pub(super) fn headers(modifier: &HeaderModifier, side: &str, table: &mut Table) {
@@ -148,6 +154,21 @@ pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), Rule
 
     if request == Some(0) {
         table.set("deadlines.idle", duration(UNBOUNDED_MS));
+    }
+
+    Ok(())
+}
+
+/// Converts the `retry` of a rule. Gateway API retries at a backend, however few pods it has.
+pub(super) fn retry(written: &Retry, table: &mut Table) -> Result<(), RuleError> {
+    table.set("retry.max", written.attempts.unwrap_or(1).min(RETRIES_MAX));
+    table.set("retry.statuses", written.codes.clone());
+    table.set("retry.same_endpoint", true);
+
+    if let Some(backoff) = timeout_ms(written.backoff.as_deref())? {
+        let longest = backoff.saturating_mul(BACKOFF_GROWTH_MAX);
+        table.set("retry.backoff_min", duration(backoff));
+        table.set("retry.backoff_max", duration(longest));
     }
 
     Ok(())

@@ -50,6 +50,8 @@ pub(super) struct RuleTranslation<'a, 'c> {
     pub(super) rule: &'a Rule,
     /// The index of the rule in its route.
     pub(super) position: usize,
+    /// Set if a field that shoal does not understand may affect the rule.
+    pub(super) unknown: Option<Problem>,
     pub(super) group: &'a SocketGroup<'a>,
     pub(super) problems: &'a mut RuleProblems,
     pub(super) outcome: &'a mut Outcome,
@@ -218,6 +220,7 @@ impl RuleTranslation<'_, '_> {
     /// filter not known to be harmless.
     fn may_protect(&self) -> bool {
         self.route_settings.is_some()
+            || self.unknown.is_some()
             || self
                 .all_filters()
                 .any(|filter| !HARMLESS_FILTERS.contains(&&*filter.r#type))
@@ -322,12 +325,15 @@ impl RuleTranslation<'_, '_> {
             .map(|backend| self.service(backend, part))
             .collect();
 
+        self.check_understood()?;
         let defaults = self.gateway_settings()?;
         let FilterResults { settings, mirrors } = self.apply_filters(&mut route, part)?;
-        self.note_experimental_fields();
 
         if !route.table.has("redirect") {
             filters::timeouts(&self.rule.timeouts, &mut route.table)?;
+            if let Some(retry) = &self.rule.retry {
+                filters::retry(retry, &mut route.table)?;
+            }
             forward(backends, services, mirrors, &mut route)?;
         }
 
@@ -448,19 +454,16 @@ impl RuleTranslation<'_, '_> {
         Ok(())
     }
 
-    fn note_experimental_fields(&self) {
-        let fields = [
-            ("retry", &self.rule.retry),
-            ("sessionPersistence", &self.rule.session_persistence),
-        ];
-        for (key, value) in fields {
-            if value.is_some() {
-                let message = format!(
-                    "`{key}` is experimental and has no effect; use the equivalent setting in a \
-                     settings ConfigMap"
-                );
-                self.cx.note(Reason::NoEffect, message);
-            }
+    fn check_understood(&self) -> Result<(), RuleError> {
+        if self.rule.session_persistence.is_some() {
+            let message = "`sessionPersistence` has no effect; set `balance` in the settings \
+                           ConfigMap of the Service instead";
+            self.cx.note(Reason::NoEffect, message);
+        }
+
+        match &self.unknown {
+            Some(problem) => Err(RuleError::UnknownField(problem.clone())),
+            None => Ok(()),
         }
     }
 
@@ -588,7 +591,7 @@ fn apply_settings(
     // Those that stay, such as `auth = "none"`, give way to any settings.
     let mut own_keys = route
         .table
-        .take(&["cors", "deadlines", "request", "response"]);
+        .take(&["cors", "deadlines", "request", "response", "retry"]);
     own_keys.overlay(&of_rule.keys);
     route.table.overlay(&of_gateway.as_defaults_for(&own_keys)?);
 

@@ -1,11 +1,15 @@
 //! The fields that shoal reads from GatewayClasses, Gateways, ListenerSets, ReferenceGrants and
 //! BackendTLSPolicies.
 
-use super::{Reference, Texts, route::ParentRef};
+use super::{
+    Reference, Texts,
+    route::{DefaultScope, ParentRef},
+};
 
 specs! {
     pub(crate) struct ClassSpec {
         pub(crate) controller_name: String,
+        pub(crate) description: String,
         pub(crate) parameters_ref: Option<Reference>,
     }
 
@@ -13,9 +17,10 @@ specs! {
         pub(crate) gateway_class_name: String,
         pub(crate) listeners: Vec<ListenerSpec>,
         pub(crate) addresses: Vec<GatewayAddress>,
-        pub(crate) allowed_listeners: Allowed,
+        pub(crate) allowed_listeners: AllowedListeners,
         pub(crate) infrastructure: Infrastructure,
         pub(crate) tls: GatewayTls,
+        pub(crate) default_scope: DefaultScope,
     }
 
     pub(crate) struct ListenerSetSpec {
@@ -40,7 +45,7 @@ specs! {
         pub(crate) hostname: String,
         pub(crate) protocol: String,
         pub(crate) tls: ListenerTlsSpec,
-        pub(crate) allowed_routes: Allowed,
+        pub(crate) allowed_routes: AllowedRoutes,
     }
 
     pub(crate) struct ListenerTlsSpec {
@@ -48,8 +53,11 @@ specs! {
         pub(crate) certificate_refs: Vec<Reference>,
     }
 
-    /// `allowedRoutes` or `allowedListeners`.
-    pub(crate) struct Allowed {
+    pub(crate) struct AllowedListeners {
+        pub(crate) namespaces: NamespaceRule,
+    }
+
+    pub(crate) struct AllowedRoutes {
         pub(crate) namespaces: NamespaceRule,
         pub(crate) kinds: Vec<RouteKind>,
     }
@@ -104,10 +112,21 @@ specs! {
     }
 
     pub(crate) struct GrantSpec {
-        pub(crate) from: Vec<Reference>,
-        /// The objects that may be referred to. An entry without a name covers all objects of its
-        /// kind.
-        pub(crate) to: Vec<Reference>,
+        pub(crate) from: Vec<GrantSource>,
+        pub(crate) to: Vec<GrantTarget>,
+    }
+
+    pub(crate) struct GrantSource {
+        pub(crate) group: String,
+        pub(crate) kind: String,
+        pub(crate) namespace: String,
+    }
+
+    pub(crate) struct GrantTarget {
+        pub(crate) group: String,
+        pub(crate) kind: String,
+        /// Empty for all objects of the kind.
+        pub(crate) name: String,
     }
 
     pub(crate) struct PolicySpec {
@@ -131,13 +150,13 @@ specs! {
     }
 
     pub(crate) struct SubjectName {
-        pub(crate) r#type: String,
+        pub(crate) r#type: SubjectType,
         pub(crate) hostname: String,
         pub(crate) uri: String,
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, serde::Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) enum FromNamespaces {
     All,
     Same,
@@ -146,4 +165,15 @@ pub(crate) enum FromNamespaces {
     /// this, too.
     #[serde(other)]
     None,
+}
+
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize,
+)]
+pub(crate) enum SubjectType {
+    #[serde(rename = "URI")]
+    Uri,
+    #[default]
+    #[serde(other)]
+    Hostname,
 }

@@ -40,6 +40,7 @@ specs! {
     pub(crate) struct IngressBackend {
         /// The Service of the backend. `None` if the backend is a `resource`.
         pub(crate) service: Option<ServiceBackend>,
+        pub(crate) resource: Option<serde_json::Value>,
     }
 
     pub(crate) struct ServiceBackend {
@@ -53,7 +54,9 @@ specs! {
     }
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize,
+)]
 pub(crate) enum PathType {
     Exact,
     Prefix,

@@ -48,18 +48,17 @@ specs! {
         pub(crate) hostnames: Vec<String>,
         /// The rules of the route. If absent, the route has one rule for all requests.
         pub(crate) rules: Option<Vec<Rule>>,
+        pub(crate) use_default_gateways: DefaultScope,
     }
 
     pub(crate) struct Rule {
+        pub(crate) name: String,
         pub(crate) matches: Vec<RuleMatch>,
         pub(crate) filters: Vec<Filter>,
         pub(crate) backend_refs: Vec<BackendRef>,
         pub(crate) timeouts: Timeouts,
-        /// The rule's retry settings. They are experimental in Gateway API, and shoal reports them
-        /// without applying them.
-        pub(crate) retry: Option<Value>,
-        /// The rule's session persistence settings. They are experimental in Gateway API, and shoal
-        /// reports them without applying them.
+        pub(crate) retry: Option<Retry>,
+        /// It restricts no caller, so shoal reports it without applying it.
         pub(crate) session_persistence: Option<Value>,
     }
 
@@ -155,13 +154,19 @@ specs! {
         pub(crate) denominator: Option<u32>,
     }
 
+    pub(crate) struct Retry {
+        pub(crate) codes: Vec<u16>,
+        pub(crate) attempts: Option<u32>,
+        pub(crate) backoff: Option<String>,
+    }
+
     pub(crate) struct Timeouts {
         pub(crate) request: Option<String>,
         pub(crate) backend_request: Option<String>,
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) enum MatchType {
     Exact,
     PathPrefix,
@@ -169,12 +174,44 @@ pub(crate) enum MatchType {
     RegularExpression,
 }
 
+/// Whether routes attach to Gateways that they do not name. shoal understands only that they do not.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub(crate) enum DefaultScope {
+    #[default]
+    #[serde(other)]
+    None,
+}
+
 /// `method` of an HTTPRoute or of a GRPCRoute.
-#[derive(Clone, PartialEq, Hash, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Hash, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum MethodCondition {
     Http(String),
     Grpc(CallCondition),
+}
+
+impl RouteSpec {
+    /// Drops the fields that a route of this kind does not have, so that they count as unknown.
+    pub(in crate::objects) fn reduced_to(mut self, kind: ObjectKind) -> Self {
+        if kind == ObjectKind::TcpRoute {
+            self.hostnames.clear();
+        }
+
+        if kind.is_tunnel_route() {
+            for rule in self.rules.iter_mut().flatten() {
+                *rule = Rule {
+                    name: std::mem::take(&mut rule.name),
+                    backend_refs: std::mem::take(&mut rule.backend_refs),
+                    ..Rule::default()
+                };
+                for backend in &mut rule.backend_refs {
+                    backend.filters.clear();
+                }
+            }
+        }
+
+        self
+    }
 }
 
 impl BackendRef {

@@ -8,6 +8,7 @@ use crate::{
     live::drain::DrainStage,
     protocol::{
         client_hello::{Hello, HelloReader, normal_name},
+        postgres,
         stream_layers::PrefixedStream,
     },
     request::{
@@ -19,7 +20,7 @@ use crate::{
     world::TunnelSocket,
 };
 use cluster::BoxStream;
-use config::TunnelKind;
+use config::{Route, TunnelKind};
 use std::{io, sync::Arc};
 use tokio::{io::AsyncReadExt as _, time::timeout};
 
@@ -61,8 +62,11 @@ impl AcceptedConnection {
     async fn open(mut self, mut stream: BoxStream) -> Result<Opened, ConnectionRefusal> {
         let mut opening = self.read_opening(&mut stream).await?;
 
+        let (needs_hello, has_starttls) = self.first_bytes();
+        let has_asked = has_starttls && self.accept_starttls(&mut stream, &mut opening).await?;
+
         let mut hello = None;
-        if self.needs_hello() {
+        if needs_hello {
             let Some(read) = self.read_hello(&mut stream, &mut opening).await? else {
                 return Ok(Opened::Ended);
             };
@@ -75,9 +79,16 @@ impl AcceptedConnection {
         };
         let is_tls = matches!(hello, Some(Hello::Tls(_)));
 
-        let why_not = match self.tunnel_for(name) {
-            Some(TunnelKind::Passthrough) if !is_tls => "the caller does not use TLS".to_string(),
-            Some(kind) => return self.open_tunnel(kind, stream, opening, name).await,
+        let tunnel = self.tunnel_for(name);
+        let takes_starttls = tunnel.iter().any(|it| it.matcher.starttls().is_some());
+        let why_not = match tunnel {
+            _ if has_asked && !takes_starttls => {
+                format!("no tunnel with `starttls` takes the server name `{name}`")
+            }
+            Some(tunnel) if tunnel.matcher.tunnel == Some(TunnelKind::Passthrough) && !is_tls => {
+                "the caller does not use TLS".to_string()
+            }
+            Some(tunnel) => return self.open_tunnel(tunnel, stream, opening, name).await,
             None if is_tls && self.settings.tls.is_none() => {
                 format!("no tunnel takes the server name `{name}`")
             }
@@ -86,17 +97,33 @@ impl AcceptedConnection {
         Err(self.refuse_hello(&opening, why_not))
     }
 
-    fn needs_hello(&self) -> bool {
+    /// Returns whether a ClientHello has to be read, and whether a request for TLS may precede it.
+    fn first_bytes(&self) -> (bool, bool) {
         let snapshot = self.environment.snapshot.load();
         let tunnels = snapshot.routing_table().tunnels_at(&self.listener.name);
-        tunnels.is_some_and(|tunnels| tunnels.needs_hello())
+        tunnels.map_or((false, false), |it| (it.needs_hello(), it.has_starttls()))
     }
 
-    fn tunnel_for(&self, server_name: &str) -> Option<TunnelKind> {
+    fn tunnel_for(&self, server_name: &str) -> Option<Arc<Route>> {
         let snapshot = self.environment.snapshot.load();
         let table = snapshot.routing_table();
-        let tunnel = table.find_tunnel(&self.settings.listener, server_name)?;
-        tunnel.matcher.tunnel
+        table
+            .find_tunnel(&self.settings.listener, server_name)
+            .cloned()
+    }
+
+    /// Agrees if the caller asks for TLS, and returns whether it has.
+    async fn accept_starttls(
+        &self,
+        stream: &mut BoxStream,
+        opening: &mut Opening,
+    ) -> Result<bool, ConnectionRefusal> {
+        let within = self.settings.listener.bounds.tls_handshake;
+        match timeout(within, postgres::accept_tls(stream, &mut opening.received)).await {
+            // A connection that has broken ends at the next read.
+            Ok(has_asked) => Ok(has_asked.unwrap_or_default()),
+            Err(_elapsed) => Err(ConnectionRefusal::Slow),
+        }
     }
 
     /// Fails a handshake for HTTP if a tunnel has the name. That happens on an overloaded node, and
@@ -157,7 +184,7 @@ impl AcceptedConnection {
 
     async fn open_tunnel(
         self,
-        kind: TunnelKind,
+        tunnel: Arc<Route>,
         mut stream: BoxStream,
         opening: Opening,
         server_name: &str,
@@ -172,12 +199,13 @@ impl AcceptedConnection {
 
         let mut server_name = server_name.to_string();
         let mut tls = None;
-        if kind == TunnelKind::Plain
+        if tunnel.matcher.tunnel == Some(TunnelKind::Plain)
             && let Some(server) = &self.settings.tls
         {
             let rewound = PrefixedStream::new(std::mem::take(&mut received), stream);
+            let alpn = tunnel.matcher.alpn();
             let secured = self
-                .secure(server, rewound, address, Purpose::Tunnel)
+                .secure(server, rewound, address, Purpose::Tunnel { alpn })
                 .await?;
             server_name = normal_name(secured.session.server_name.as_deref());
             (stream, tls) = (secured.stream, Some(secured.session));

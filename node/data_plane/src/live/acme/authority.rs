@@ -38,6 +38,8 @@ pub(super) struct Authority {
     /// Whether `http://` URLs are allowed, which they are if the ACME directory has such a URL.
     is_plain: bool,
     latest: Arc<Mutex<Option<AnswerHead>>>,
+    /// The latest order that had a list of authorizations.
+    latest_order: Arc<Mutex<Value>>,
 }
 
 /// Why a request to the CA has brought neither a result nor an ACME problem document.
@@ -87,6 +89,7 @@ impl Authority {
             tls,
             is_plain: config.directory.starts_with("http://"),
             latest: Arc::default(),
+            latest_order: Arc::default(),
         })
     }
 
@@ -193,10 +196,32 @@ impl Authority {
             });
         }
 
-        let mut response = Response::new(Bytes::from(answer.body));
+        let mut response = Response::new(self.with_authorizations(Bytes::from(answer.body)));
         (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);
 
         Ok(response)
+    }
+
+    /// Gives an order its authorizations back. Vault sends `null` for those of a failed order, which
+    /// the library cannot read, and only they have the reason.
+    fn with_authorizations(&self, body: Bytes) -> Bytes {
+        let mut order: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if !order["finalize"].is_string() {
+            return body;
+        }
+
+        let mut latest = lock(&self.latest_order);
+        if order["authorizations"].is_array() {
+            *latest = order;
+            return body;
+        }
+
+        order["authorizations"] = if latest["finalize"] == order["finalize"] {
+            latest["authorizations"].clone()
+        } else {
+            Value::Array(Vec::new())
+        };
+        order.to_string().into()
     }
 }
 

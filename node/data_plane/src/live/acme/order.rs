@@ -33,8 +33,8 @@ const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The limit on retries of the steps of one ACME order after transient errors.
 const REPEATS_MAX: u32 = 8;
 
-/// An ACME order that the CA does not find is given up after this many attempts. One of the CA's
-/// servers may lag behind the others.
+/// An ACME order that the CA does not find, or sends in an unreadable form, is given up after this
+/// many attempts. One of the CA's servers may lag behind the others.
 const MISSES_MAX: u32 = 3;
 
 /// The fewest seconds between two replacements of a closed ACME account. The CA may close or refuse
@@ -251,10 +251,10 @@ impl Ordering<'_> {
         };
 
         let is_final = is_refused && !is_problem(error, "badNonce");
+        let is_missing = matches!(error, Error::Json(_))
+            || refusal.is_some_and(|(status, _)| status == StatusCode::NOT_FOUND);
         let is_counted = match &self.open {
-            Some(_) if refusal.is_some_and(|(status, _)| status == StatusCode::NOT_FOUND) => {
-                self.failures >= MISSES_MAX || self.is_given_up()
-            }
+            Some(_) if is_missing => self.failures >= MISSES_MAX || self.is_given_up(),
             Some(_) => is_final && !is_rate_limited || self.is_given_up(),
             None => is_final,
         };

@@ -56,6 +56,7 @@ impl ClusterNode {
             key,
             needs_public: question.needs_public,
             unknown_headers: None,
+            is_per_caller: false,
         };
         let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;

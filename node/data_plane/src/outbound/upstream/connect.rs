@@ -59,8 +59,16 @@ pub enum ConnectionPurpose {
     Requests,
     /// A connection for a protocol upgrade, or for a login with NTLM. Both work over HTTP/1.1 only.
     Upgrade,
-    /// A connection whose protocol shoal does not know, so that TLS offers none.
+    /// A connection whose bytes are only relayed.
     Tunnel,
+    /// The same, after PostgreSQL's request for TLS.
+    PostgresTunnel,
+}
+
+impl ConnectionPurpose {
+    fn is_tunnel(self) -> bool {
+        matches!(self, Self::Tunnel | Self::PostgresTunnel)
+    }
 }
 
 #[derive(Debug)]
@@ -283,6 +291,12 @@ impl ConnectTarget {
                 .map_err(ConnectError::Refused)?;
         }
 
+        if purpose == ConnectionPurpose::PostgresTunnel {
+            crate::protocol::postgres::request_tls(&mut stream)
+                .await
+                .map_err(ConnectError::Refused)?;
+        }
+
         self.secure(world, stream, tls, purpose).await
     }
 
@@ -294,9 +308,10 @@ impl ConnectTarget {
         tls: Option<&UpstreamTls>,
         purpose: ConnectionPurpose,
     ) -> Result<DialedConnection, ConnectError> {
-        let protocol = match purpose {
-            ConnectionPurpose::Tunnel => EndpointProtocol::Tcp,
-            ConnectionPurpose::Requests | ConnectionPurpose::Upgrade => self.protocol,
+        let protocol = if purpose.is_tunnel() {
+            EndpointProtocol::Tcp
+        } else {
+            self.protocol
         };
         let Some(tls) = tls else {
             return Ok(DialedConnection {
@@ -309,9 +324,8 @@ impl ConnectTarget {
             .server_name(&self.host)
             .map_err(|error| ConnectError::Tls(io::Error::other(error.to_string())))?;
         let config = match purpose {
-            ConnectionPurpose::Requests => tls.config(),
             ConnectionPurpose::Upgrade => tls.config_for_upgrade(),
-            ConnectionPurpose::Tunnel => tls.config_for_tunnel(),
+            _ => tls.config(),
         };
 
         let handshake = TlsConnector::from(config)
@@ -329,6 +343,7 @@ impl ConnectTarget {
 
         let stream = handshake.map_err(ConnectError::Tls)?;
         let h2 = match (stream.get_ref().1.alpn_protocol(), protocol) {
+            _ if purpose.is_tunnel() => false,
             (Some(b"h2"), _) => true,
             (_, EndpointProtocol::H2) => {
                 return Err(ConnectError::Tls(io::Error::other(
@@ -353,7 +368,7 @@ impl ConnectTarget {
         purpose: ConnectionPurpose,
     ) -> io::Result<BoxStream> {
         self.name_servers.guard.check_address(address)?;
-        if purpose == ConnectionPurpose::Tunnel {
+        if purpose.is_tunnel() {
             self.name_servers.guard.check_tunnel(address, world)?;
         }
 

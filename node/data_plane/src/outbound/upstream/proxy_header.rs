@@ -14,11 +14,11 @@ pub(crate) struct CallerAddresses {
 }
 
 impl CallerAddresses {
-    /// Converts the listener's address to the caller's address family, because endpoints refuse a
+    /// Converts the called address to the caller's address family, because endpoints refuse a
     /// PROXY header that mixes families.
-    pub(crate) fn new(caller: SocketAddr, listener: SocketAddr) -> Self {
+    pub(crate) fn new(caller: SocketAddr, called: SocketAddr) -> Self {
         let source = caller.ip().to_canonical();
-        let destination = match (source, listener.ip().to_canonical()) {
+        let destination = match (source, called.ip().to_canonical()) {
             (IpAddr::V4(_), IpAddr::V6(_)) => Ipv4Addr::UNSPECIFIED.into(),
             (IpAddr::V6(_), IpAddr::V4(_)) => Ipv6Addr::UNSPECIFIED.into(),
             (_, own) => own,
@@ -26,7 +26,7 @@ impl CallerAddresses {
 
         Self {
             source: SocketAddr::new(source, caller.port()),
-            destination: SocketAddr::new(destination, listener.port()),
+            destination: SocketAddr::new(destination, called.port()),
         }
     }
 }

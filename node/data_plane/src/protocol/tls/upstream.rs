@@ -102,15 +102,16 @@ impl UpstreamTls {
         self.h1.clone()
     }
 
-    /// Returns the TLS settings for a tunnel, which offer no protocol by ALPN.
-    pub(crate) fn config_for_tunnel(&self) -> Arc<ClientConfig> {
-        if self.config.alpn_protocols.is_empty() {
-            return self.config();
-        }
-
+    /// Returns the settings for one connection of a tunnel, which offer only `alpn`.
+    pub(crate) fn for_tunnel(&self, alpn: Option<&str>) -> Self {
         let mut config = ClientConfig::clone(&self.config);
-        config.alpn_protocols.clear();
-        Arc::new(config)
+        config.alpn_protocols = Vec::from_iter(alpn.map(Vec::from));
+
+        Self {
+            config: Arc::new(config),
+            h1: self.h1.clone(),
+            server_name: self.server_name.clone(),
+        }
     }
 
     /// The server name that is sent to an endpoint at `host`, and that its certificate must have:

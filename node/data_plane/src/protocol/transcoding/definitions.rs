@@ -122,8 +122,8 @@ impl Definitions {
         let set = editions::rewrite(set).map_err(|error| match error {
             EditionError::Malformed => failed(incomplete(&"not a protobuf message")),
             EditionError::Unknown { file } => failed(format!(
-                "`{file}` uses an unsupported syntax: expected proto2, proto3, edition 2023 or \
-                 edition 2024"
+                "`{file}` uses an unsupported syntax: expected proto2, proto3, or edition 2023, \
+                 2024 or 2026"
             )),
         })?;
         let files = parts(&set.encoded, 1).unwrap_or_default();

@@ -18,9 +18,9 @@ const IMPLICIT: u16 = 1000;
 /// rewritten as proto2.
 const CLOSED: &str = "(closed)";
 
-/// The values of protobuf's `Edition` enum for the editions 2023 and 2024. Their defaults are the
-/// same for all features that shoal uses.
-const EDITIONS: [u64; 2] = [1000, 1001];
+/// The values of protobuf's `Edition` enum for the editions 2023, 2024 and 2026. Their defaults are
+/// the same for all features that shoal uses.
+const EDITIONS: [u64; 3] = [1000, 1001, 1002];
 
 /// How deep definitions of messages may be nested.
 const DEPTH_MAX: usize = 100;

@@ -246,10 +246,10 @@ impl Values<'_> {
                     .next()
                     .filter(|it| !it.is_empty())
                     .ok_or_else(missing)?;
-                let text = str::from_utf8(line.as_bytes())
-                    .ok()
-                    .filter(|_| lines.next().is_none());
-                text.map(Cow::Borrowed).ok_or_else(|| unusable(part))
+                match str::from_utf8(line.as_bytes()) {
+                    Ok(text) if lines.next().is_none() => Ok(Cow::Borrowed(text)),
+                    _ => Err(unusable(part)),
+                }
             }
             ValueTemplatePart::Variable(variable) if !part.is_of_identity() => {
                 let template = TemplateContext {

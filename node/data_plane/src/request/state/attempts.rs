@@ -115,24 +115,20 @@ impl Attempts {
 
     /// Records that the endpoint has sent a valid response head.
     pub(crate) fn head_received(&mut self, status: StatusCode, headers: &HeaderMap, now: Instant) {
-        // SOAP sends every fault with 500, so any caller can provoke it.
-        let is_fault = status == StatusCode::INTERNAL_SERVER_ERROR
+        // SOAP sends every fault with 500, so any caller can provoke it. It counts as a bad request.
+        let is_fault = status.as_u16() == 500
             && self.expects_xml
             && ContentHead::of(headers).format == Some(BodyFormat::Xml);
-        let counts_as = if is_fault {
-            StatusCode::BAD_REQUEST
-        } else {
-            status
-        };
+        let counts_as = if is_fault { 400 } else { status.as_u16() };
         self.record_head(status, counts_as, now);
     }
 
     /// The same for a response that counts by its status alone.
     pub(crate) fn response_received(&mut self, status: StatusCode, now: Instant) {
-        self.record_head(status, status, now);
+        self.record_head(status, status.as_u16(), now);
     }
 
-    fn record_head(&mut self, status: StatusCode, counts_as: StatusCode, now: Instant) {
+    fn record_head(&mut self, status: StatusCode, counts_as: u16, now: Instant) {
         // A caller that receives a response may pause its upload.
         if let Some(upload) = &self.upload {
             upload.allow_pauses();
@@ -142,7 +138,7 @@ impl Attempts {
             attempt.time_to_head = Some(now.saturating_duration_since(attempt.started));
             attempt.outcome = Some(AttemptOutcome::Answered(status.as_u16()));
             if let Some(in_flight) = &attempt.in_flight {
-                in_flight.record_response(counts_as.as_u16(), now);
+                in_flight.record_response(counts_as, now);
             }
         }
     }

@@ -28,6 +28,16 @@ pub(super) fn of(
             };
             let idle = format_duration(route.tunnel_deadlines_at(service).idle);
             add("tunnel", format!("{relayed}; idle timeout {idle}"));
+
+            if route.matcher.starttls().is_some() {
+                add("starttls", "agrees to PostgreSQL's request for TLS".into());
+            }
+            if let names @ [_, ..] = route.matcher.alpn() {
+                add(
+                    "alpn",
+                    format!("the caller may choose {}", names.join(" or ")),
+                );
+            }
         }
 
         if let Some(directory) = &route.files {

@@ -299,7 +299,8 @@ fn of_kind(kind: ProblemKind) -> Option<(&'static str, &'static str)> {
         ),
         CertificateExpired => (
             "Certificate {} is missing or expired",
-            "Replace the certificate. shoal reloads the file automatically.",
+            "For one from ACME, remove the cause that the CA gives, and run `shoal certificates \
+             --renew NAME`. shoal reloads one from a file as soon as it changes.",
         ),
         RenewalFailing => (
             "Renewal of certificate {} is failing",

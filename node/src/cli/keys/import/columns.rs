@@ -112,6 +112,16 @@ impl Columns<'_> {
             ));
         }
 
+        let is_missing = |named: &&NamedColumn| {
+            named.column != Column::Ignored && names.iter().all(|name| plain(name) != named.name)
+        };
+        if let Some(NamedColumn { name, .. }) = self.0.iter().find(is_missing) {
+            return Err(format!(
+                "`--column` names `{name}`, but the file has only {}",
+                listed(names)
+            ));
+        }
+
         let mut unknown = names.to_vec();
         unknown.retain(|name| !name.is_empty() && self.of(name).is_none());
         let Some(first) = unknown.first() else {

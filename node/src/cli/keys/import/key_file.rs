@@ -415,6 +415,10 @@ mod tests {
         };
 
         check("kkkkkkkkkkkkkkkk1,acme\n", "no header row found");
+        check(
+            "key,client,\nkkkkkkkkkkkkkkkk1,a,revoked\n",
+            "a column without a name",
+        );
         check("Name,Key\n", "but the file has `Name`, `Key`");
         check("key,client,Note,gültig\n", "unknown column `gültig`");
         check(

@@ -64,6 +64,18 @@ enum ConsumerName<'a> {
     CustomId(&'a str),
 }
 
+/// Returns a field of a key or a consumer that Kong does not have. Lists are other entities.
+fn unknown_field(entity: &Value) -> Option<&str> {
+    const KNOWN: &str = "id key ttl consumer consumer_id username username_lower custom_id type \
+                         ws_id created_at updated_at _comment";
+
+    let is_known = |name: &str| name.starts_with("x-") || KNOWN.split(' ').any(|it| it == name);
+    let mut fields = entity.as_object()?.iter();
+    let found =
+        fields.find(|(name, value)| !value.is_array() && !value.is_null() && !is_known(name));
+    found.map(|(name, _)| name.as_str())
+}
+
 pub(super) fn is_kong(document: &Value) -> bool {
     ["_format_version", "consumers", "keyauth_credentials"]
         .iter()
@@ -175,6 +187,15 @@ impl<'a> Export<'a> {
 
                 continue;
             };
+
+            if let Some(field) = unknown_field(key).or(unknown_field(owner)) {
+                file.problems.push(RowProblem {
+                    place,
+                    column: Some(field.into()),
+                    why: "unknown field, which may restrict the key; remove it".into(),
+                });
+                continue;
+            }
 
             let KeyOwner {
                 name,

@@ -81,6 +81,17 @@ pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
             Err(problem) => file.problems.push(problem),
         }
 
+        let mut fields = names.iter().zip(&row);
+        if fields.any(|(name, field)| known.of(name).is_none() && !field.is_empty()) {
+            file.problems.push(RowProblem {
+                place: format!("row {number}"),
+                column: None,
+                why: "a column without a name has a value, which may restrict the key; name the \
+                      column, or pass `--column ignore=`"
+                    .into(),
+            });
+        }
+
         // A last row without its line end is reported as the end of a truncated file.
         let lacking =
             (row.len()..names.len()).find(|at| columns[*at].is_some_and(Column::restricts));

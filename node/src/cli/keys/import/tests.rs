@@ -65,24 +65,20 @@ fn a_key_that_a_table_calls_shut_off_is_disabled_and_named() {
             "false true  \\N -1 perhaps",
             "on off on on off held",
         ),
-        ("key_revoked", "0 1 2026-01-31", "on off off"),
+        ("is_revoked", "0 1 2026-01-31", "on off off"),
         (
             "deletedAt",
             " NULL 2026-01-31T12:00:00Z 1801396800",
             "on on off off",
         ),
-        ("revocation_date", " 31.01.2026", "on off"),
+        ("revoked_at", " 31.01.2026", "on off"),
         (
             "status",
             "ACTIVE approved revoked Suspended pending 1 0 -1",
             "on on off off held on off held",
         ),
-        ("consumer state", "enabled blocked", "on off"),
-        ("activated_at", "2026-01-31", "-"),
-        ("approved", "1 0", "on off"),
-        ("Enabled (yes/no)", "yes no", "on off"),
-        ("ACTIVE_YN", "Y N", "on off"),
-        ("issuer", "no", "-"),
+        ("State", "enabled blocked", "on off"),
+        ("created_at", "2026-01-31", "-"),
     ] {
         let rows: String = values
             .split(' ')

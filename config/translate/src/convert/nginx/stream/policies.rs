@@ -197,17 +197,10 @@ impl<'a> Converter<'a> {
 
     fn sent_proxy_header(&mut self, server: &Scope<'a>) -> Option<(&'static str, Value)> {
         let directive = server.enabled("proxy_protocol")?;
-        if directive.arg(0) != "on" {
-            let why = "expected `on` or `off`; see the service's `proxy_protocol`";
-            self.ledger.close(&directive.origin, why);
-            return None;
-        }
+        self.ledger.converted(&directive.origin);
 
-        self.ledger.differs(
-            &directive.origin,
-            "the destination in the header is the listener's bound address, which may be `0.0.0.0`",
-        );
-        Some(("proxy_protocol", "v1".into()))
+        let version = if directive.arg(0) == "v2" { "v2" } else { "v1" };
+        Some(("proxy_protocol", version.into()))
     }
 }
 

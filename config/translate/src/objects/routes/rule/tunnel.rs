@@ -54,6 +54,8 @@ impl RuleTranslation<'_, '_> {
             .map(|backend| self.service(backend, draft))
             .collect();
 
+        self.check_understood()?;
+
         // Early versions of these kinds allow several rules, with nothing to choose between them.
         if rule_count > 1 {
             return Err(RuleError::SeveralRules.into());

@@ -10,6 +10,7 @@ use crate::outbound::upstream::{
     permit::UpstreamPermit,
     proxy_header::CallerAddresses,
 };
+use crate::protocol::tls::UpstreamTls;
 use cluster::World;
 use std::{
     pin::pin,
@@ -60,6 +61,7 @@ impl Upstream {
         &self,
         caller: Option<CallerAddresses>,
         world: &Arc<dyn World>,
+        tls: Option<Arc<UpstreamTls>>,
         purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<PooledConnection, ConnectError> {
@@ -85,7 +87,7 @@ impl Upstream {
 
         let dialed = self
             .target
-            .dial_for(caller, &**world, self.tls().as_deref(), purpose, within)
+            .dial_for(caller, &**world, tls.as_deref(), purpose, within)
             .await;
         self.outage.record(&dialed, &**world);
 

@@ -250,8 +250,8 @@ fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
         part(1, [part(1, name), part(3, import), number(10, 0)].concat())
     };
 
-    let unknown = "`a.proto` uses an unsupported syntax: expected proto2, proto3, edition 2023 or \
-                   edition 2024";
+    let unknown = "`a.proto` uses an unsupported syntax: expected proto2, proto3, or edition 2023, \
+                   2024 or 2026";
     for (set, why) in [
         (edition(9999, &[]), unknown),
         (

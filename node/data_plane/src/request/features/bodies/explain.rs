@@ -63,15 +63,12 @@ pub fn predict_for_explain(
     let rules = incoming.rules();
     let content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
     let has_body = body.is_some() || content_type.is_some();
-    let mut changed = rules
-        .steps()
-        .last()
-        .filter(|_| has_body)
-        .map(|step| match step {
-            BodyStep::Template(template) => (None, Some(template.content_type.clone())),
-            BodyStep::Xml(_) => (None, Some(HeaderValue::from_static("application/json"))),
-            BodyStep::Json(_) => (None, None),
-        });
+    let last_step = if has_body { rules.steps().last() } else { None };
+    let mut changed = last_step.map(|step| match step {
+        BodyStep::Template(template) => (None, Some(template.content_type.clone())),
+        BodyStep::Xml(_) => (None, Some(HeaderValue::from_static("application/json"))),
+        BodyStep::Json(_) => (None, None),
+    });
     let Some(body) = body else {
         return Ok(BodyProspect {
             sent: None,

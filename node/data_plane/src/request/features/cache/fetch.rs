@@ -315,7 +315,8 @@ impl Fetch {
         }
 
         let mut vary = vary::names(headers).ok_or(NotStored::Vary)?;
-        if !freshness.is_public && self.varies_by_unknown_headers() {
+        let is_for_all = freshness.is_public && !self.key.is_per_caller;
+        if !is_for_all && self.varies_by_unknown_headers() {
             vary.push(vary::UNKNOWN_HEADERS.clone());
         }
         let tags = tags::of_response(headers)

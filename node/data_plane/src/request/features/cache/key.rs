@@ -235,6 +235,7 @@ impl KeyedRequest<'_> {
             key,
             needs_public,
             unknown_headers,
+            is_per_caller: matches!(policy.per, CacheSharing::Caller),
         })
     }
 

@@ -60,6 +60,7 @@ pub(in crate::request) async fn answer_lookup(
         key: writer.finish(),
         needs_public: false,
         unknown_headers: None,
+        is_per_caller: false,
     };
 
     let sent = |_: &RequestContext| request.headers.clone();

@@ -233,14 +233,31 @@ impl<'a> Attempt<'a> {
     /// that counts as a successful response.
     pub(super) async fn open_tunnel(
         &self,
+        tunnel: &config::RouteMatcher,
         context: &mut ForwardContext<'_>,
     ) -> Result<Tunnel, AttemptFailure> {
         let world = self.deadlines.world;
         let caller = context.caller.as_ref().map(addresses);
         let within = self.deadlines.connect_timeout();
-        let leasing = self
+
+        // The endpoint has to speak what the caller does. If the caller has not said what that is,
+        // only a tunnel with a single protocol knows.
+        let session = context.caller.and_then(|it| it.connection.tls.as_ref());
+        let alpn = match tunnel.alpn() {
+            [only] => Some(&**only),
+            _ => session.and_then(|session| session.tunnel_protocol.as_deref()),
+        };
+        let tls = self
             .upstream
-            .lease_for(caller, world, ConnectionPurpose::Tunnel, within);
+            .tls()
+            .map(|tls| Arc::new(tls.for_tunnel(alpn)));
+
+        let sends_tls = tls.is_some() || tunnel.tunnel == Some(config::TunnelKind::Passthrough);
+        let purpose = match tunnel.starttls() {
+            Some(config::StartTls::Postgres) if sends_tls => ConnectionPurpose::PostgresTunnel,
+            _ => ConnectionPurpose::Tunnel,
+        };
+        let leasing = self.upstream.lease_for(caller, world, tls, purpose, within);
 
         match leasing.await.map_err(|error| self.connect_failure(error))? {
             PooledConnection::H1(connection) => {
@@ -322,7 +339,7 @@ impl<'a> Attempt<'a> {
                 return Ok(open);
             }
             self.upstream
-                .lease_for(caller, world, purpose, within)
+                .lease_for(caller, world, self.upstream.tls(), purpose, within)
                 .await
         } else if needs_new {
             self.upstream.lease_new(world, purpose, within).await
@@ -592,7 +609,7 @@ fn addresses(caller: &Caller<'_>) -> CallerAddresses {
 
     CallerAddresses::new(
         SocketAddr::new(*caller.client_ip, port),
-        caller.connection.listener.address,
+        caller.connection.called,
     )
 }
 

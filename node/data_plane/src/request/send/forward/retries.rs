@@ -66,7 +66,7 @@ impl<'a> Retries<'a> {
             return None;
         }
 
-        self.tried = self.tried.with(attempt.endpoint);
+        self.tried = self.tried_with(attempt.endpoint);
         let delay = self.next_delay(attempt, Resend::Elsewhere, deadlines, context)?;
 
         // The response is recorded already, both for the endpoint's health and for the access log,
@@ -94,7 +94,7 @@ impl<'a> Retries<'a> {
 
         // An endpoint that has not looked at the request may receive it again.
         if resend != Resend::Unprocessed {
-            self.tried = self.tried.with(attempt.endpoint);
+            self.tried = self.tried_with(attempt.endpoint);
             self.has_resent_for_free = false;
         }
 
@@ -148,7 +148,17 @@ impl<'a> Retries<'a> {
         context.attempts.may_retry(self.policy.max)
             && !self.policy.statuses.is_empty()
             && !self.to.affinity.is_bound()
-            && self.has_endpoint_besides(self.tried.with(endpoint))
+            && self.has_endpoint_besides(self.tried_with(endpoint))
+    }
+
+    /// Returns the endpoints that the next attempt avoids if one at `endpoint` fails.
+    fn tried_with(&self, endpoint: usize) -> TriedEndpoints {
+        let tried = self.tried.with(endpoint);
+        if self.policy.same_endpoint && !self.has_endpoint_besides(tried) {
+            return TriedEndpoints::default();
+        }
+
+        tried
     }
 
     fn has_endpoint_besides(&self, tried: TriedEndpoints) -> bool {

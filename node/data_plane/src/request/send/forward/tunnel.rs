@@ -51,7 +51,7 @@ pub(in crate::request) async fn connect(
             tried,
             context,
         )?;
-        let mut failure = match attempt.open_tunnel(context).await {
+        let mut failure = match attempt.open_tunnel(&to.route.route.matcher, context).await {
             Ok(tunnel) => return Ok(tunnel),
             Err(failure) => failure,
         };

@@ -62,7 +62,7 @@ impl<'a> PassedValues<'a> {
 
         for (name, value) in request.headers.set.iter().chain(&request.headers.add) {
             if let HeaderEditValue::Template { template, .. } = value
-                && counts(name.as_str(), sender)
+                && !is_ignored(name.as_str(), sender)
             {
                 passed.add_template(template);
                 let parts = &template.0;
@@ -187,9 +187,11 @@ impl<'a> PassedValues<'a> {
         let Some(identity) = sender.caller.as_ref().map(|caller| caller.identity) else {
             return values;
         };
-        for name in self.claims.iter().filter(|_| !identity.claims.is_empty()) {
-            let value = identity.claims.get(name).map(|it| claim_text(it).into());
-            values.insert(format!("claim {name}"), value);
+        if !identity.claims.is_empty() {
+            for name in &self.claims {
+                let value = identity.claims.get(name).map(|it| claim_text(it).into());
+                values.insert(format!("claim {name}"), value);
+            }
         }
         for field in &self.certificate_fields {
             if identity.certificate.is_some() && outlasts_renewal(*field, identity) {
@@ -205,12 +207,17 @@ impl<'a> PassedValues<'a> {
 /// Whether two requests that differ in this header are two messages. The caller's own credential
 /// may be renewed between them.
 fn counts(header: &str, sender: &MessageSender<'_>) -> bool {
-    let route = sender.route;
-    let mut ignored = route.enqueue.iter().flat_map(|it| &it.ignore_headers);
+    let is_credential = sender.route.providers.iter().any(|it| it.header == header);
+    !is_of_transit(header) && !is_ignored(header, sender) && !is_credential
+}
 
-    !is_of_transit(header)
-        && !ignored.any(|name| name == header)
-        && !route.providers.iter().any(|it| it.header == header)
+fn is_ignored(header: &str, sender: &MessageSender<'_>) -> bool {
+    let mut ignored = sender
+        .route
+        .enqueue
+        .iter()
+        .flat_map(|it| &it.ignore_headers);
+    ignored.any(|name| name == header)
 }
 
 /// Returns the claims that the caller's next token will have, too, in the order of their names.

@@ -954,7 +954,7 @@ async fn an_upgrade_moves_no_tcp_port_and_autoscaling_starts_from_the_running_po
         printed(&cluster.run("helm", &upgrade, &values).await);
 
         let path = "/apis/apps/v1/namespaces/default/statefulsets/shoal";
-        let spec = &cluster.send("GET", path, &serde_json::Value::Null).await["spec"];
+        let spec = &cluster.send("GET", path, &Value::Null).await["spec"];
         let ports = &spec["template"]["spec"]["containers"][0]["ports"];
         let port = |position: usize| &ports[position]["containerPort"];
         format!("{} {} {}", port(1), port(2), spec["replicas"])

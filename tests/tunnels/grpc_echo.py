@@ -26,7 +26,8 @@ def serve(port: str, name: str) -> None:
 def call(port: str, name: str) -> None:
     trust = grpc.ssl_channel_credentials(Path(f"{name}.pem").read_bytes())
     with grpc.secure_channel(f"127.0.0.1:{port}", trust, [("grpc.enable_http_proxy", 0)]) as channel:
-        print(channel.unary_unary("/Echo/Say")(b"hello", timeout=20).decode())
+        say: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/Echo/Say")
+        print(say(b"hello", timeout=20).decode())
 
 
 if __name__ == "__main__":

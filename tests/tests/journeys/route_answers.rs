@@ -137,7 +137,7 @@ async fn links_follow_a_rewritten_path_back() {
 #[tokio::test]
 async fn links_of_a_stored_response_are_rewritten_once() {
     let route = "match = '/app/**'\nrequest.strip_prefix = '/app'\nresponse.links = 'rewrite'\n\
-                 cache = { ttl = '1h', ignore_headers = ['say'] }";
+                 cache = { ttl = '1h', ignore_headers = ['x-say'] }";
     check(
         route,
         "/app/a",

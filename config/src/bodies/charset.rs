@@ -36,6 +36,16 @@ impl Charset {
         [UTF_16LE, UTF_16BE].contains(&self.encoding)
     }
 
+    /// Returns the name with which an XML document declares this encoding, unless parsers find it
+    /// by themselves.
+    pub(crate) fn name_to_declare(self) -> Option<&'static str> {
+        match self.last {
+            '\x7f' => None,
+            '\u{ff}' => Some("ISO-8859-1"),
+            _ => (self != Self::UTF_8 && !self.is_utf16()).then(|| self.encoding.name()),
+        }
+    }
+
     /// Encodes a text of which it [has](Self::has) every character. UTF-16 gets a byte order mark.
     pub fn encode(self, text: String) -> Vec<u8> {
         // The library writes no UTF-16.

@@ -269,8 +269,18 @@ impl BodyTemplate {
             &marked
         };
 
+        // Many parsers never see the content type, and read a document without a declaration as UTF-8.
+        let mut text = escape::resolve(marked, self.format, self.charset)?;
+        if self.is_xml
+            && let Some(name) = self.charset.name_to_declare()
+            && !text.is_empty()
+            && !text.starts_with("<?xml ")
+        {
+            text.insert_str(0, &format!(r#"<?xml version="1.0" encoding="{name}"?>"#));
+        }
+
         Ok(RenderedBody {
-            text: escape::resolve(marked, self.format, self.charset)?,
+            text,
             status: status.as_ref().map(status_with_body).transpose()?,
         })
     }

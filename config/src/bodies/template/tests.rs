@@ -116,19 +116,19 @@ fn the_bytes_of_a_body_are_what_its_label_says() {
             element,
             "text/xml; charset=ISO-8859-1",
             "é€",
-            &b"<a>\xe9&#8364;</a>"[..],
+            &b"<?xml version=\"1.0\" encoding=\"ISO-8859-1\"?><a>\xe9&#8364;</a>"[..],
         ),
         (
             element,
             "text/xml; charset=windows-1252",
             "é€",
-            b"<a>\xe9\x80</a>",
+            b"<?xml version=\"1.0\" encoding=\"windows-1252\"?><a>\xe9\x80</a>",
         ),
         (
             element,
             "text/xml; charset=Shift_JIS",
             "東é",
-            b"<a>\x93\x8c&#233;</a>",
+            b"<?xml version=\"1.0\" encoding=\"Shift_JIS\"?><a>\x93\x8c&#233;</a>",
         ),
         (
             "<a/>",

@@ -13,7 +13,7 @@ section! {
         /// `true`.
         accept_terms: bool = false,
         /// Email addresses for the ACME account. Some CAs require one.
-        contact: OneOrMany<SharedStr>,
+        contact: OneOrMany<SharedStr> as MailAddress,
         /// PEM file with the CA certificates used to verify the ACME server at `directory`.
         /// Default: the system's CA certificates.
         ca: InputFile,

@@ -68,10 +68,10 @@ section! {
         /// `secret` is set, the signing keys are found through its OpenID configuration.
         /// `"cluster"` accepts the tokens that this cluster issues; see `[tokens]`. For `oidc`: the
         /// issuer at which users sign in. For `introspection`: the issuer that is asked.
-        issuer: SharedStr,
+        issuer: SharedStr as HttpsUrl,
         /// For `jwt` and `entra`: URL or file of the issuer's key set (JWKS). For `oidc`: URL of
         /// the key set, overriding the one that the issuer publishes.
-        jwks: SharedStr,
+        jwks: SharedStr as HttpsUrl,
         /// For `jwt`: PEM file with the public keys or the certificate that verifies tokens.
         public_key: PublicFile,
         /// For `jwt`: shared secret with which the issuer signs tokens (`HS256`), at least 32 bytes
@@ -98,7 +98,7 @@ section! {
         forward: bool = false,
         /// For `entra`, and for `oidc` with the Entra ID issuer `organizations` or `common`: IDs of
         /// the accepted tenants; `["*"]` accepts all organisations.
-        tenants: OneOrMany<SharedStr>,
+        tenants: OneOrMany<SharedStr> as Uuid,
         /// For `entra`: the Azure cloud that hosts the tenants.
         cloud: EntraCloud = "global",
         /// For `jwt`, `entra` and `oidc`: token claim that identifies the client. Default:
@@ -128,7 +128,7 @@ section! {
         /// For `external`: URL of the authorization service, such as
         /// `"http://127.0.0.1:4180/oauth2/auth"`. For `introspection`: URL of the introspection
         /// endpoint, overriding the one that the issuer publishes.
-        url: SharedStr,
+        url: SharedStr as HttpsUrl,
         /// For `external`: protocol of the authorization service. `http` sends a request without a
         /// body, as nginx's `auth_request` and Traefik's `forwardAuth` do; `grpc` and `envoy_http`
         /// are the two forms of Envoy's `ext_authz`; `opa` is the REST API of Open Policy Agent.
@@ -520,7 +520,7 @@ section! {
     CorsTable {
         /// Origins that may make cross-origin requests: `https://app.example.com`,
         /// `https://*.example.com` for all subdomains, or `"*"` for any origin.
-        origins: OneOrMany<SharedStr> = required,
+        origins: OneOrMany<SharedStr> as HttpsUrl = required,
         /// Methods allowed in cross-origin requests. If empty, all methods that the route matches
         /// are allowed.
         methods: SpannedList<SharedStr> = [],

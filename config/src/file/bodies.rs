@@ -86,7 +86,7 @@ section! {
         /// with its own `service` does not inherit the route's fallbacks.
         fallback: OneOrMany<FallbackChoice>,
         /// Limits that apply to this operation in addition to those of the route.
-        limit: OneOrMany<SharedStr> = [],
+        limit: OneOrMany<SharedStr> as Limit = [],
         /// Cost that a request for this operation counts against limits and in usage. Overrides the
         /// route's `cost`.
         cost: CostChoice,

@@ -48,7 +48,7 @@ section! {
         deny: SpannedList<IpNet>,
         /// Limits that apply to routes by default. All routes share a named limit; an inline limit
         /// (`"RATE … per KEY"`) is counted separately for each route.
-        limit: OneOrMany<SharedStr>,
+        limit: OneOrMany<SharedStr> as Limit,
         /// Default cost that a request counts against limits and in usage.
         cost: CostChoice,
         /// Default formats of the response headers that tell callers their rate limits.

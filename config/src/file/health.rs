@@ -41,7 +41,7 @@ section! {
         /// Time between two probes of an endpoint, at least 100 ms. In a cluster, all but one node
         /// of each region wait up to ten times as long, except after a member has reported a
         /// failure, or while a probe result contradicts the endpoint's last known state.
-        interval: Duration = "5s",
+        interval: Duration as LongTime = "5s",
         /// Random variation of the probe interval, so that nodes do not probe at the same time.
         jitter: Ratio = "10%",
         /// Timeout of a probe, at most `interval`. If it is too short, busy endpoints are marked
@@ -72,7 +72,7 @@ section! {
         consecutive_local_origin_failure: BoundedInt<0, 10_000> = 5,
         /// How often the success rates of endpoints are compared. Each interval without a new
         /// ejection also reduces an endpoint's count of ejections by one.
-        interval: Duration = "10s",
+        interval: Duration as LongTime = "10s",
         /// Duration of an ejection; it is multiplied by the number of consecutive ejections.
         /// Afterwards, a few requests test the endpoint (`breaker.half_open`).
         base_ejection_time: Duration = "5s",

@@ -88,7 +88,7 @@ section! {
         /// Whether the admin API is on.
         enabled: bool = true,
         /// Address and port on which the admin API listens.
-        bind: SocketAddr = "127.0.0.1:9901",
+        bind: SocketAddr as AdminAddress = "127.0.0.1:9901",
         /// Bearer token with full access to the admin API; use 32 random characters. Default: a new
         /// token at every start.
         token: Secret,

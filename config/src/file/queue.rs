@@ -37,7 +37,7 @@ section! {
         /// For `amqp` and `servicebus`: URL of the queue on the broker, such as
         /// `amqps://rabbit.internal/queues/orders` or
         /// `amqps://NAMESPACE.servicebus.windows.net/orders`.
-        url: SharedStr,
+        url: SharedStr as BrokerUrl,
         /// For `amqp` and `servicebus`: CA certificates and client certificate for `amqps`
         /// connections.
         tls: ServiceTlsTable,

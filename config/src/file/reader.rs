@@ -1,7 +1,12 @@
 //! Reads TOML tables into structs. Every value keeps its location in the file, and reading
 //! continues after each problem.
 
-use super::{permission::Permissions, unfilled, value_schema::ValueSchema, variables};
+use super::{
+    permission::Permissions,
+    unfilled,
+    value_schema::ValueSchema,
+    variables::{self, StandIn},
+};
 use crate::{
     CarriedFiles, ConfigSource, RouteId, VaultSecret,
     bodies::CompiledFiles,
@@ -91,6 +96,8 @@ pub struct ConfigReader<'s> {
     pub(crate) knows_lookups: bool,
     /// The header values of `[defaults]` that may name a capture which the current route lacks.
     pub(crate) spare_values: Vec<Span>,
+    /// The form of a substitute for the value being read, if its variable is unknown.
+    pub(super) stand_in: StandIn,
     /// The number by which spans refer to the configuration file being read.
     file: u32,
     /// While a default is read: the location of the table in which the key is missing.
@@ -153,6 +160,7 @@ impl<'s> ConfigReader<'s> {
             has_state_dir: false,
             knows_lookups: false,
             spare_values: Vec::new(),
+            stand_in: StandIn::Any,
             file: 0,
             default_at: None,
             path: Vec::new(),

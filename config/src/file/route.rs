@@ -95,7 +95,7 @@ section! {
         /// Limits that apply to the route: names of `[limit.NAME]`, a pattern `TEXT*` for the
         /// limits in this file whose names begin with `TEXT`, or inline limits written
         /// `"RATE[ burst N] per KEY[,KEY]"`. All of them must allow the request.
-        limit: OneOrMany<SharedStr> = [],
+        limit: OneOrMany<SharedStr> as Limit = [],
         /// Cost that a request counts against each limit and in usage: a number, or a table that
         /// says where the response reports the cost.
         cost: CostChoice = 1,
@@ -384,7 +384,7 @@ section! {
     DeadlinesOverride {
         /// Timeout from the first byte of the request to the last byte of the response. Overrides
         /// the service's value; `"none"` turns the timeout off.
-        total: DurationOrNone,
+        total: DurationOrNone as LongTime,
         /// Timeout for establishing a connection to an endpoint. Overrides the service's value.
         connect: Duration,
         /// Timeout from the end of the request to the response headers. Overrides the service's
@@ -409,7 +409,7 @@ section! {
         /// service's value.
         backoff_min: DurationOrZero,
         /// Maximum delay between retries. Overrides the service's value.
-        backoff_max: DurationOrZero,
+        backoff_max: DurationOrZero as LongTime,
         /// Once every endpoint has been tried, try them again. Overrides the service's value.
         same_endpoint: bool,
     }

@@ -2,13 +2,14 @@
 //! single definition. The doc comments become the descriptions.
 //!
 //! A key is written `key: Type = default`, with the default as TOML; `key: Type = required`; or
-//! `key: Type`, which is optional.
+//! `key: Type`, which is optional. `Type as Form` names the
+//! [`StandIn`](super::variables::StandIn) of a key that later checks restrict beyond its type.
 //!
 //! A key that no code reads causes a compile error, so that no key can be accepted in files without
 //! having an effect.
 
 macro_rules! section {
-    ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $key_doc:literal])* $key:ident: $type:ty $(= $default:tt)?,)* }) => {
+    ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $key_doc:literal])* $key:ident: $type:ty $(as $stand_in:ident)? $(= $default:tt)?,)* }) => {
         $(#[doc = $doc])*
         #[derive(Clone, Debug)]
         #[deny(dead_code)]
@@ -41,7 +42,7 @@ macro_rules! section {
                 const KEYS: &[&str] = &[$(stringify!($key)),*];
                 let mut table = $crate::file::reader::TableReader::open(node, r, KEYS)?;
                 Some(Self {
-                    $($key: section!(@read table, r, $key $(, $default)?),)*
+                    $($key: section!(@with r, $($stand_in)?, section!(@read table, r, $key $(, $default)?)),)*
                     meta: table.finish(r),
                 })
             }
@@ -58,6 +59,14 @@ macro_rules! section {
 
     (@required required) => { true };
     (@required $($default:tt)?) => { false };
+
+    (@with $r:ident, , $read:expr) => { $read };
+    (@with $r:ident, $stand_in:ident, $read:expr) => {{
+        let outer = std::mem::replace(&mut $r.stand_in, $crate::file::variables::StandIn::$stand_in);
+        let value = $read;
+        $r.stand_in = outer;
+        value
+    }};
 
     (@read $table:ident, $r:ident, $key:ident, required) => { $table.required(stringify!($key), $r) };
     (@read $table:ident, $r:ident, $key:ident, $default:tt) => { $table.with_default(stringify!($key), stringify!($default), $r) };

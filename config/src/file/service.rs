@@ -103,7 +103,7 @@ section! {
     EndpointTable {
         /// URL of the endpoint: `http://host:port`, `https://…`, `h2c://…`, `unix:/path` or
         /// `k8s://name.namespace:port`.
-        url: EndpointTarget = required,
+        url: EndpointTarget as HttpsUrl = required,
         /// Share of requests that this endpoint gets, relative to the other weights; `0` gets none.
         /// Applies to each address of a host name, and to each pod.
         weight: BoundedInt<0, 65_535> = 1,
@@ -221,7 +221,7 @@ section! {
     DeadlinesTable {
         /// Timeout from the first byte of the request to the last byte of the response. Default:
         /// none, so that streams can stay open.
-        total: DurationOrNone,
+        total: DurationOrNone as LongTime,
         /// Timeout for establishing a connection to an endpoint. Below one second, a single lost
         /// packet causes a timeout.
         connect: Duration = "2s",
@@ -252,7 +252,7 @@ section! {
         /// Delay before the first retry; it doubles with each retry, with jitter.
         backoff_min: DurationOrZero = "25ms",
         /// Maximum delay between retries.
-        backoff_max: DurationOrZero = "250ms",
+        backoff_max: DurationOrZero as LongTime = "250ms",
         /// Once every endpoint has been tried, try them again. For an endpoint that is itself a
         /// load balancer.
         same_endpoint: bool = false,

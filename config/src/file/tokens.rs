@@ -13,7 +13,7 @@ section! {
         /// Issuer URL that is written to the `iss` claim of tokens, such as
         /// `https://api.example.com`. Default: the scheme and host that the caller used. Set it if
         /// services behind shoal verify tokens themselves and callers use several host names.
-        issuer: SharedStr,
+        issuer: SharedStr as HttpsUrl,
         /// Audience that is written to the `aud` claim of tokens. Default: the issuer.
         audience: SharedStr,
         /// How long an issued token is valid, from one minute to one day. A shorter lifetime limits

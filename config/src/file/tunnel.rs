@@ -56,7 +56,7 @@ section! {
         sticky: KeyPart,
         /// Limits, written as for a route. A rate counts new connections, and a concurrency limit
         /// open ones.
-        limit: OneOrMany<SharedStr> = [],
+        limit: OneOrMany<SharedStr> as Limit = [],
         /// Providers of type `mtls`, one of which must accept the caller's certificate, or
         /// `"none"`. Default: as for a route.
         auth: AuthChoice,
@@ -85,7 +85,7 @@ section! {
     /// Timeouts of a tunnel.
     TunnelDeadlines {
         /// Maximum age of a connection. `"none"` turns the service's timeout off.
-        total: DurationOrNone,
+        total: DurationOrNone as LongTime,
         /// Timeout for establishing a connection to an endpoint.
         connect: Duration,
         /// Maximum time without data in either direction, or `"none"`. Default: one hour, unless

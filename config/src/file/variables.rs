@@ -59,6 +59,22 @@ impl ConfigValue for WrittenDefault {
     }
 }
 
+/// The form that a value needs to pass a check which does not have its variable.
+#[derive(Clone, Copy)]
+pub(super) enum StandIn {
+    /// Whatever the key's type accepts.
+    Any,
+    /// Commands send the admin token to this port, so it is never made up.
+    AdminAddress,
+    Limit,
+    MailAddress,
+    Uuid,
+    BrokerUrl,
+    HttpsUrl,
+    /// A time that has to be longer than others.
+    LongTime,
+}
+
 /// A configuration string whose environment variables have been looked up.
 pub(super) struct Expanded {
     parts: Vec<Part>,
@@ -218,12 +234,11 @@ impl Expanded {
 
     /// Returns substitutes for a string with unknown variables, the most likely first. They differ
     /// between variables where possible, so that two keys do not appear to have the same value.
-    fn stand_ins(&self, keys: &[String], schema: &ValueSchema) -> Vec<String> {
+    fn stand_ins(&self, form: StandIn, schema: &ValueSchema) -> Vec<String> {
         let name = self.text();
         let number = self.joined(|name, _| number_placeholder(name));
-        let mut texts = match (&self.parts[..], keys.last().map_or("", String::as_str)) {
-            // Commands send the admin token to this port, so it is never made up.
-            (_, "bind") if keys[0] == "admin" => {
+        let mut texts = match (&self.parts[..], form) {
+            (_, StandIn::AdminAddress) => {
                 let written = self.joined(|_, _| "0".to_string());
                 let with_host = written.ends_with(":0").then_some(written);
                 with_host
@@ -231,9 +246,8 @@ impl Expanded {
                     .chain(["127.0.0.1:0".to_string()])
                     .collect()
             }
-            // These keys take any string, which is parsed later.
-            ([_], "limit") => vec![format!("{number}/s per client_ip")],
-            (_, "limit") if name.contains(" per ") => {
+            ([_], StandIn::Limit) => vec![format!("{number}/s per client_ip")],
+            (_, StandIn::Limit) if name.contains(" per ") => {
                 let has_unit = number
                     .split(' ')
                     .next()
@@ -244,14 +258,11 @@ impl Expanded {
                     self.joined(|name, _| number_placeholder(name) + "/s")
                 }]
             }
-            ([_], "contact") => vec![format!("{name}@example.com")],
-            ([_], "tenants") => vec![format!("00000000-0000-0000-0000-{number:0>12}")],
-            ([_], "url") if keys[0] == "queue" => vec![format!("amqps://{name}")],
-            // These have to be longer than other times.
-            ([_], "interval" | "total" | "backoff_max") => vec!["1m".to_string()],
-            ([Part::Unknown(_), ..], "issuer" | "jwks" | "origins" | "url")
-                if !name.contains("://") =>
-            {
+            ([_], StandIn::MailAddress) => vec![format!("{name}@example.com")],
+            ([_], StandIn::Uuid) => vec![format!("00000000-0000-0000-0000-{number:0>12}")],
+            ([_], StandIn::BrokerUrl) => vec![format!("amqps://{name}")],
+            ([_], StandIn::LongTime) => vec!["1m".to_string()],
+            ([Part::Unknown(_), ..], StandIn::HttpsUrl) if !name.contains("://") => {
                 vec![format!("https://{name}")]
             }
             // These schemes have no default port, so a variable at the end may include one.
@@ -392,7 +403,7 @@ fn read_from_environment(
     let texts = if is_known {
         vec![expanded.text()]
     } else {
-        expanded.stand_ins(r.current_keys(), schema)
+        expanded.stand_ins(r.stand_in, schema)
     };
 
     texts.first().filter(|text| !text.trim().is_empty())?;

@@ -38,7 +38,7 @@ section! {
         /// Names or patterns of the route's limits that count the reported cost; its other limits
         /// count requests.
         /// Default: all rate limits and quotas.
-        limit: OneOrMany<SharedStr>,
+        limit: OneOrMany<SharedStr> as Limit,
         /// Minimum cost of a request. It is charged in advance, so a higher value reduces how far
         /// concurrent requests can exceed a limit.
         min: FixedCost = 1,

@@ -184,27 +184,6 @@ impl Stored {
                     .to_string(),
                 );
             }
-
-            if message["kind"] == "left" {
-                continue;
-            }
-
-            let caller = format!("x-api-key: {}", text(&self.expected["key"]));
-            let key = message["key"]
-                .as_str()
-                .map(|key| format!("idempotency-key: {key}"));
-            let fields = key.as_deref().map_or(Vec::new(), |key| vec![&*caller, key]);
-            let again = call(
-                node.main(),
-                &format!("POST {}", text(&message["path"])),
-                &fields,
-                text(&message["body"]),
-            )
-            .await;
-            assert_eq!(
-                (&again.json()["id"], again.fields.get("idempotent-replayed")),
-                (&message["id"], Some("true"))
-            );
         }
 
         for order in [

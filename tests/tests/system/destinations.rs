@@ -490,7 +490,7 @@ async fn differences() -> BTreeMap<&'static str, String> {
 
     let issuer = Origin::saying(
         "200 OK",
-        r#"{"active":true,"aud":"api","access_token":"exchanged"}"#,
+        r#"{"active":true,"token_type":"Bearer","aud":"api","access_token":"exchanged"}"#,
     )
     .await;
 

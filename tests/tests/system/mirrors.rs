@@ -1,5 +1,6 @@
 //! Copies of requests for other services, and the comparison of their answers.
 
+use serde_json::json;
 use shoal_tests::{
     ask,
     cluster::{Cluster, all_see_all},
@@ -26,16 +27,28 @@ async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field
         stock(&[]).await,
         stock(&["changed"]).await,
     );
+
+    // A report names only the fields that a document declares.
+    let price = json!({ "properties": { "net": {}, "tax": {} } });
+    let offers = json!({ "items": { "properties": { "price": price, "quote": {} } } });
+    let schema = json!({ "properties": { "offers": offers, "served_at": {}, "second": {} } });
+    let response =
+        json!({ "description": "", "content": { "application/json": { "schema": schema } } });
+    let api = json!({
+        "openapi": "3.1.0",
+        "paths": { "/stock/{item}": { "get": { "responses": { "200": response } } } },
+    });
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("stock.json");
+    std::fs::write(&file, api.to_string()).expect("it can be written");
+    let route = format!("openapi = {file:?}\nmirror = {{ service = 'next', compare = true }}");
+
     for (next, expected) in [
         (&same.1, &[][..]),
         (&changed.1, &["offers[].price.tax: other value"]),
     ] {
         let cluster = Cluster::new();
-        let text = mirrored(
-            &present.1,
-            next,
-            "mirror = { service = 'next', compare = true }",
-        );
+        let text = mirrored(&present.1, next, &route);
 
         let a = cluster.founder("a", "eu").with(&text).start().await;
         let b = cluster

@@ -109,6 +109,7 @@ fn introspect(token: &str) -> Value {
     );
     json!({
         "active": Some(crate::shim::elapsed().as_millis()) < until,
+        "token_type": "Bearer",
         "aud": "api",
         "client_id": "initech",
         "sub": user,

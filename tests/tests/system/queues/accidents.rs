@@ -235,7 +235,7 @@ async fn a_key_that_the_release_before_has_stored_still_counts() {
     );
     let rest = "[auth.keys]\ntype = 'api_key'\n[service.up]\nendpoints = ['http://127.0.0.1:1']\n\
                 [queue.q]\ndeliver.service = 'up'\n\
-                [[route]]\nmatch = '/**'\nenqueue = 'q'";
+                [[route]]\nmatch = 'shop.test/**'\nenqueue = 'q'";
     let mut node = ProcessNode::new(folder.path(), 181, "a", rest);
     node.run(&before, &["cluster", "init"]).await;
     node.start(&before, None).await;

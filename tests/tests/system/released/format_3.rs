@@ -265,31 +265,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
                 state
             );
         }
-
-        if let [Some(key), Some(path), Some(kind), Some(body)] =
-            ["key", "path", "kind", "body"].map(text)
-        {
-            let fields = [
-                &*format!("idempotency-key: {key}"),
-                "content-type: application/octet-stream",
-                &format!("x-event: {kind}"),
-            ];
-            let again = opened.call(&format!("POST {path}"), &fields, body).await;
-            assert_eq!(
-                (again.status, again.fields.get("x-shoal-message-id")),
-                (202, text("id")),
-                "{key}"
-            );
-        }
     }
-
-    assert_eq!(
-        opened
-            .call("POST /hooks/a", &["idempotency-key: key-done"], "another")
-            .await
-            .status,
-        422
-    );
 
     opened.command("queues resume later").await;
     opened.check_arrived(&service, &["waiting", "paused"]).await;

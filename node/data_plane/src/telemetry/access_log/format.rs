@@ -8,13 +8,13 @@
 use super::{
     attempts,
     line::{
-        AccessLogLine, AccessLogPolicy, FIELD_MAX, REDACTED, UnreadableLine, date, joined, level,
-        millis, timestamp,
+        AccessLogLine, AccessLogPolicy, FIELD_MAX, REDACTED, UnreadableLine, joined, level, millis,
+        timestamp, utc,
     },
     query::QueryRedaction,
 };
 use crate::protocol::json;
-use config::{AccessLogConfig, AccessLogFormat, LogField, LogPart, NodeConfig, unix_seconds};
+use config::{AccessLogConfig, AccessLogFormat, LogField, LogPart, NodeConfig};
 use http::HeaderName;
 use std::{
     borrow::Cow,
@@ -430,19 +430,7 @@ fn write_escaped(value: &[u8], separators: &[u8], out: &mut Vec<u8>) {
 
 /// Formats a time as in the Common Log Format: `24/Nov/2026:06:46:01 +0000`.
 fn common_log_time(wall: SystemTime) -> String {
-    const MONTHS: [&str; 12] = [
-        "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-    ];
-
-    let seconds = unix_seconds(wall);
-    let (year, month, day) = date(seconds / 86_400);
-    format!(
-        "{day:02}/{}/{year}:{:02}:{:02}:{:02} +0000",
-        MONTHS[month as usize - 1],
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60
-    )
+    utc(wall).strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::{
 use actors::credentials::identity::Identity;
 use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, unix_time};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use jiff::civil::DateTime;
 use std::{
     borrow::Cow,
     net::IpAddr,
@@ -622,43 +623,22 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
 /// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`.
 /// Times before 1970 become 1970.
 pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
-    let since = unix_time(wall);
-    let days = since.as_secs() / 86_400;
-    let second = (since.as_secs() % 86_400) as u32;
-    let (year, month, day) = date(days);
+    let time = utc(wall);
     let mut text = *b"0000-00-00T00:00:00.000Z";
-    json::fill_digits(&mut text[0..4], year);
-    json::fill_digits(&mut text[5..7], month);
-    json::fill_digits(&mut text[8..10], day);
-    json::fill_digits(&mut text[11..13], second / 3600);
-    json::fill_digits(&mut text[14..16], second / 60 % 60);
-    json::fill_digits(&mut text[17..19], second % 60);
-    json::fill_digits(&mut text[20..23], since.subsec_millis());
+    json::fill_digits(&mut text[0..4], time.year() as u32);
+    json::fill_digits(&mut text[5..7], time.month() as u32);
+    json::fill_digits(&mut text[8..10], time.day() as u32);
+    json::fill_digits(&mut text[11..13], time.hour() as u32);
+    json::fill_digits(&mut text[14..16], time.minute() as u32);
+    json::fill_digits(&mut text[17..19], time.second() as u32);
+    json::fill_digits(&mut text[20..23], time.millisecond() as u32);
     out.extend_from_slice(&text);
 }
 
-/// Returns the Gregorian date of a day that is given as days since 1970-01-01. Years are counted
-/// from March, so that a leap day is the last day of its year; 400 such years have 146,097 days.
-/// Dates after 9999 become the last day of 9999.
-pub(super) fn date(days: u64) -> (u32, u32, u32) {
-    const LAST: u64 = 2_932_896;
-
-    // 719,468 days lie between 0000-03-01 and 1970-01-01.
-    let days = days.min(LAST) as u32 + 719_468;
-    let era = days / 146_097;
-    let day = days % 146_097;
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-
-    let (year, month) = if month < 10 {
-        (year, month + 3)
-    } else {
-        (year + 1, month - 9)
-    };
-
-    (year + era * 400, month, day)
+/// Returns the date and time in UTC, from 1970 to the end of 9999.
+pub(super) fn utc(wall: SystemTime) -> DateTime {
+    const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+    EPOCH.saturating_add(unix_time(wall))
 }
 
 #[cfg(test)]

@@ -434,27 +434,6 @@ fn timestamps_are_correct() {
     assert_eq!(out, b"1970-01-01T00:00:00.000Z");
 }
 
-#[test]
-fn every_day_follows_the_one_before() {
-    let mut expected = (1970, 1, 1);
-    for days in 0..200_000 {
-        assert_eq!(date(days), expected, "day {days}");
-        let (year, month, day) = expected;
-        let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-        let length = match month {
-            2 => 28 + u32::from(leap),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-
-        expected = match (month, day) {
-            (12, 31) => (year + 1, 1, 1),
-            (_, day) if day == length => (year, month + 1, 1),
-            _ => (year, month, day + 1),
-        };
-    }
-}
-
 proptest! {
     #[test]
     fn any_request_becomes_one_json_object_on_one_line(

@@ -131,17 +131,7 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = attribute.attr_value();
     match value.tag() {
         // Authorities on Windows use it for names that are not ASCII.
-        Tag::BmpString => match value.data.as_chunks::<2>() {
-            (units, []) => String::from_utf16(
-                &units
-                    .iter()
-                    .copied()
-                    .map(u16::from_be_bytes)
-                    .collect::<Vec<_>>(),
-            )
-            .ok(),
-            _ => None,
-        },
+        Tag::BmpString => String::from_utf16be(value.data).ok(),
         Tag::TeletexString => Some(value.data.iter().copied().map(char::from).collect()),
         _ => attribute.as_str().ok().map(str::to_string),
     }

@@ -1,6 +1,7 @@
 //! Reads certificates and keys from PEM files.
 
 use super::{ReadFile, TlsError, instant, ordered_chain};
+use encoding_rs::UTF_8;
 use rustls::{InconsistentKeys, RootCertStore, crypto::CryptoProvider, sign::CertifiedKey};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer,
@@ -184,12 +185,7 @@ fn content(file: &Path, read: ReadFile<'_>) -> Result<Vec<u8>, TlsError> {
 
 /// Decodes ASCII text, which PowerShell's `>` writes as UTF-16.
 pub(super) fn ascii_text(content: &[u8]) -> String {
-    match content {
-        [0xff, 0xfe, units @ ..] | [0xfe, 0xff, units @ ..] => {
-            String::from_utf8_lossy(units).replace('\0', "")
-        }
-        _ => String::from_utf8_lossy(content).into_owned(),
-    }
+    UTF_8.decode(content).0.into_owned()
 }
 
 /// Puts each `-----BEGIN` at the start of a line, because the PEM parser silently skips a block

@@ -7,6 +7,7 @@ use super::{
     row::{Cell, KeyRow, RowProblem},
     table, yaml,
 };
+use encoding_rs::UTF_8;
 use serde_json::{Deserializer, Map, Value};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -146,37 +147,17 @@ impl KeyFile {
 /// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark, as Excel's "Unicode text"
 /// does.
 fn decode(content: &[u8]) -> Result<String, String> {
-    let utf16 = |content: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = content
-            .as_chunks()
-            .0
-            .iter()
-            .map(|pair| unit(*pair))
-            .collect();
-        String::from_utf16(&units)
-            .map_err(|_| "file has a UTF-16 byte order mark but is not valid UTF-16".to_string())
-    };
-
-    match content {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => {
-            let content = content
-                .strip_prefix("\u{feff}".as_bytes())
-                .unwrap_or(content);
-            let text = str::from_utf8(content);
-            text.map(String::from).map_err(|error| {
-                let line = 1 + content[..error.valid_up_to()]
-                    .iter()
-                    .filter(|byte| **byte == b'\n')
-                    .count();
-                format!(
-                    "row {line} is not valid UTF-8; save the file as UTF-8 (\"CSV UTF-8\" in \
-                     spreadsheet programs)"
-                )
-            })
-        }
+    let (text, encoding, is_malformed) = UTF_8.decode(content);
+    if !is_malformed {
+        return Ok(text.into_owned());
     }
+
+    let valid = text.split(char::REPLACEMENT_CHARACTER).next();
+    let row = valid.unwrap_or_default().split('\n').count();
+    Err(format!(
+        "row {row} is not valid {}; save the file as UTF-8 (\"CSV UTF-8\" in spreadsheet programs)",
+        encoding.name()
+    ))
 }
 
 /// Parses API keys from one JSON document, or from several concatenated ones, as several calls of

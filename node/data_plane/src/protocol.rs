@@ -1,6 +1,7 @@
 //! Data formats and protocols: HTTP headers, paths, TLS, HTTP/2, JSON and gRPC. These modules do
 //! not depend on a node or its state.
 
+pub mod basic_credentials;
 pub mod caller_address;
 pub mod client_hello;
 pub(crate) mod content_coding;

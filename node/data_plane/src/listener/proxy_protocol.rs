@@ -5,6 +5,9 @@
 //! at the first byte that differs.
 //!
 //! Extensions of version 2 (TLVs) are skipped: only the addresses are used.
+//!
+//! The crate `ppp` (2.3) calls a line malformed that has arrived up to its last port, so a header
+//! could not be split anywhere.
 
 use std::{
     error::Error,

@@ -11,8 +11,10 @@ use crate::{
     },
     node::Node,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use data_plane::records::passwords::{PasswordError, PasswordUser};
+use data_plane::{
+    protocol::basic_credentials::{BasicCredentials, is_basic},
+    records::passwords::{PasswordError, PasswordUser},
+};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -74,29 +76,25 @@ pub(super) fn operator(head: &Parts) -> Option<Result<Operator, AdminError>> {
     }))
 }
 
-/// What follows `Basic` in `Authorization`, if there is exactly one such header.
+/// The value of `Authorization`, if there is exactly one, and its scheme is `Basic`.
 fn basic_credentials(headers: &HeaderMap) -> Option<&[u8]> {
     let mut given = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(value), None) = (given.next(), given.next()) else {
         return None;
     };
-    let (scheme, credentials) = value.as_bytes().split_at_checked(6)?;
-    scheme
-        .eq_ignore_ascii_case(b"basic ")
-        .then_some(credentials)
+    Some(value.as_bytes()).filter(|value| is_basic(value))
 }
 
-fn parse(credentials: &[u8]) -> Option<(String, Vec<u8>)> {
-    let mut name = STANDARD.decode(credentials.trim_ascii()).ok()?;
-    let colon = name.iter().position(|byte| *byte == b':')?;
-    let password = name.split_off(colon + 1);
-    name.pop();
-    Some((String::from_utf8(name).ok()?, password))
+fn parse(authorization: &[u8]) -> Option<(String, Vec<u8>)> {
+    let credentials = BasicCredentials::parse(authorization)?;
+    let name = str::from_utf8(credentials.name()).ok()?;
+    Some((name.into(), credentials.password().into()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::{Engine, engine::general_purpose::STANDARD};
 
     #[test]
     fn a_password_may_have_colons_and_a_name_may_not() {
@@ -106,7 +104,7 @@ mod tests {
             (":x", Some(("", "x"))),
             ("ana", None),
         ] {
-            let parsed = parse(STANDARD.encode(text).as_bytes());
+            let parsed = parse(format!("Basic {}", STANDARD.encode(text)).as_bytes());
             assert_eq!(
                 parsed,
                 expected.map(|(name, password)| (name.into(), password.into())),
@@ -114,6 +112,6 @@ mod tests {
             );
         }
 
-        assert_eq!(parse(b"ana:secret"), None);
+        assert_eq!(parse(b"Basic ana:secret"), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Matches file names as glob(3) does, which nginx uses for `include`.
+//! Matches file names as glob(3) does, which nginx uses for `include`. The crate `glob` knows
+//! neither escapes nor named classes, and a file that is missed may hold a `deny`.
 
 use regex::Regex;
 

@@ -15,12 +15,12 @@ mod tests;
 
 pub use error::{PasswordFileError, PasswordLineError};
 
+use crate::protocol::basic_credentials::BasicCredentials;
 use actors::credentials::{
     identity::{Client, Credential, Identity, fingerprint},
     login_throttle::LoginThrottle,
 };
 use arc_swap::ArcSwapOption;
-use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster::{World, lock, offload};
 use config::unix_seconds;
 use password_hash::PasswordHash;
@@ -195,7 +195,7 @@ impl PasswordFile {
         login: &LoginAttempt,
         wall: SystemTime,
     ) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
-        let fingerprint = self.fingerprint(&login.text);
+        let fingerprint = self.fingerprint(login.credentials.as_bytes());
         let now = unix_seconds(wall);
         if let Some(user) = self.user(login.name())
             && let Some(verified) = &*user.verified.load()
@@ -273,7 +273,7 @@ impl PasswordFile {
         wall: SystemTime,
         now: Instant,
     ) -> Result<Arc<Identity>, PasswordRefusal> {
-        let fingerprint = self.fingerprint(&login.text);
+        let fingerprint = self.fingerprint(login.credentials.as_bytes());
         let known = self.user(login.name());
         let is_right = known
             .or_else(|| self.stand_in(login.name()))
@@ -365,9 +365,7 @@ fn parse_line(line: &[u8]) -> Result<User, PasswordLineError> {
 /// The user name and password that a caller has sent. The password may contain colons. It need not
 /// be UTF-8, because the stored hash may have been computed from another encoding.
 pub struct LoginAttempt {
-    text: Vec<u8>,
-    /// The position in `text` of the colon between the name and the password.
-    colon: usize,
+    credentials: BasicCredentials,
     /// The name for which [`LoginThrottle`] counts wrong passwords.
     pub counted_name: String,
     pub from: IpAddr,
@@ -380,45 +378,37 @@ impl LoginAttempt {
         provider: &str,
         from: IpAddr,
     ) -> Result<Self, PasswordRefusal> {
-        let (text, colon) = decode_credentials(value).ok_or(PasswordRefusal::Malformed)?;
+        let credentials = decode_credentials(value).ok_or(PasswordRefusal::Malformed)?;
         let counted_name = [
             "basic:",
             provider,
             ":",
-            &String::from_utf8_lossy(&text[..colon]),
+            &String::from_utf8_lossy(credentials.name()),
         ]
         .concat();
 
         Ok(Self {
-            text,
-            colon,
+            credentials,
             counted_name,
             from,
         })
     }
 
     fn name(&self) -> &[u8] {
-        &self.text[..self.colon]
+        self.credentials.name()
     }
 
     fn password(&self) -> &[u8] {
-        &self.text[self.colon + 1..]
+        self.credentials.password()
     }
 }
 
-/// Returns the name and password, and the position of the colon between them.
-fn decode_credentials(value: &[u8]) -> Option<(Vec<u8>, usize)> {
-    let (scheme, encoded) = value.split_at_checked(6)?;
-    let encoded = encoded.trim_ascii();
-    if !scheme.eq_ignore_ascii_case(b"basic ") || encoded.len() > CREDENTIALS_MAX.div_ceil(3) * 4 {
-        return None;
-    }
-
-    let text = STANDARD.decode(encoded).ok()?;
-    let colon = text.iter().position(|byte| *byte == b':')?;
-
-    // RFC 7617 excludes control characters, and hashes of C programs end at a zero.
-    (!text.iter().any(u8::is_ascii_control)).then_some((text, colon))
+fn decode_credentials(value: &[u8]) -> Option<BasicCredentials> {
+    BasicCredentials::parse(value).filter(|credentials| {
+        // RFC 7617 excludes control characters, and hashes of C programs end at a zero.
+        let text = credentials.as_bytes();
+        text.len() <= CREDENTIALS_MAX && !text.iter().any(u8::is_ascii_control)
+    })
 }
 
 fn is_remembered(since: u64, now: u64) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! No standard defines the list. It is read as curl and Go read it; where they differ, more hosts
 //! are exempt: entries may be separated by commas or blanks, and `.example.com` also means
-//! `example.com` itself.
+//! `example.com` itself. The matcher of `hyper-util` knows no entry with a port.
 
 use config::networks;
 use ipnet::IpNet;

@@ -2,7 +2,8 @@
 
 use super::cookies::remove_cookies;
 use crate::{
-    live::snapshot::LiveRoute, protocol::caller_address::Scheme,
+    live::snapshot::LiveRoute,
+    protocol::{basic_credentials::is_basic, caller_address::Scheme},
     request::state::head::CheckedRequest,
 };
 use actors::credentials::api_keys::{self, ApiKeyRegistry, strip_bearer};
@@ -56,12 +57,6 @@ pub(in crate::request) fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'
         .or(checked.head.authority.as_ref())
         .and_then(|host| host.to_str().ok())
         .unwrap_or_default()
-}
-
-pub(in crate::request) fn is_basic(authorization: &[u8]) -> bool {
-    authorization
-        .first_chunk::<6>()
-        .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }
 
 /// Whether `origin` is the host that the request is sent to. An https page may call plain http,

@@ -1,5 +1,6 @@
 use super::{password_hash::PasswordHash, *};
 use crate::world::RealWorld;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use std::{
     future::Future,
     net::Ipv4Addr,

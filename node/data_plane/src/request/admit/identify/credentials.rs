@@ -15,7 +15,7 @@ use crate::{
         },
         snapshot::{LiveProvider, LiveRoute},
     },
-    protocol::{head_checks, request_target},
+    protocol::{basic_credentials::is_basic, head_checks, request_target},
     request::{
         features::login::{self, ShownSession},
         rejection::{CredentialRefusal, Rejection},
@@ -23,7 +23,7 @@ use crate::{
         values::{
             as_served::Methods,
             cookies::{cookies, decoded_cookie},
-            credentials::{is_basic, is_of_trusted_page, is_own_origin, public_host},
+            credentials::{is_of_trusted_page, is_own_origin, public_host},
             limit_keys::only_value,
         },
     },

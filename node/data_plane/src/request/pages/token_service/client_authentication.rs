@@ -3,15 +3,14 @@
 
 use super::{TokenRequest, assertion, form::Form, oauth_error::OAuthError};
 use crate::{
-    protocol::request_target::unescape, request::environment::page_resources::TokenService,
+    protocol::{basic_credentials::BasicCredentials, request_target::unescape},
+    request::environment::page_resources::TokenService,
 };
 use actors::credentials::{
     api_keys::{ApiKey, RefusedApiKey},
     identity::{Client, Credential},
     token_verifier::ASSERTION_TYPE,
 };
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use cluster::replica::RecordId;
 use config::TokensConfig;
 use http::{HeaderMap, Method, header};
@@ -162,14 +161,9 @@ fn basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, OA
 }
 
 fn parse_basic(value: &[u8]) -> Option<(String, String)> {
-    let (scheme, encoded) = value.split_at_checked("basic ".len())?;
-    if !scheme.eq_ignore_ascii_case(b"basic ") {
-        return None;
-    }
-
-    let decoded = STANDARD.decode(encoded.trim_ascii()).ok()?;
-    let (name, secret) = str::from_utf8(&decoded).ok()?.split_once(':')?;
-    let name = String::from_utf8(unescape(name)).ok()?;
-    let secret = String::from_utf8(unescape(secret)).ok()?;
+    let credentials = BasicCredentials::parse(value)?;
+    let unescaped = |part| String::from_utf8(unescape(str::from_utf8(part).ok()?)).ok();
+    let name = unescaped(credentials.name())?;
+    let secret = unescaped(credentials.password())?;
     Some((name, secret))
 }

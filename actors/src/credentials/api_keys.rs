@@ -227,7 +227,7 @@ impl ApiKeyRegistry {
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         let key = self.prove(shown, purpose).or_else(|| {
             if purpose == ApiKeyPurpose::Caller {
-                self.prove_imported_as_stored(shown, now)
+                self.prove_imported(shown, now)
             } else {
                 None
             }

@@ -212,25 +212,18 @@ impl ApiKeyRegistry {
     ///
     /// [`contains_api_key`]: super::contains_api_key
     pub fn contains_imported_key(&self, value: &[u8]) -> bool {
-        self.prove_imported_as_stored(strip_bearer(value).unwrap_or(value), 0)
+        self.prove_imported(strip_bearer(value).unwrap_or(value), 0)
             .is_some()
-    }
-
-    /// Finds an imported key, also one that was stored with `Bearer` in front. Kong's users do that
-    /// so that callers can send it in `Authorization`, where shoal reads what follows the word.
-    #[inline(never)]
-    pub(super) fn prove_imported_as_stored(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
-        if !self.has_imported.load(Relaxed) {
-            return None;
-        }
-
-        self.prove_imported(shown, now)
-            .or_else(|| self.prove_imported(&[b"Bearer ", shown].concat(), now))
     }
 
     /// Verifies the text `shown` and returns the imported API key that it matches, even an expired
     /// or revoked one.
-    fn prove_imported(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
+    #[inline(never)]
+    pub(super) fn prove_imported(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
+        if !self.has_imported.load(Relaxed) {
+            return None;
+        }
+
         // Very short and very long keys have no short hash, and are verified each time.
         let short = self.short.get().and_then(|short| short.hash_of(shown));
         let short = short.map(|hash| hash.wrapping_add(self.imports_version.load(SeqCst)));
@@ -238,10 +231,13 @@ impl ApiKeyRegistry {
             return Some(key);
         }
 
-        let (sha256, lookup_keys) = (sha256(shown), self.lookup_keys.load());
+        // Kong's users store a key with `Bearer` in front, so that callers can send it in
+        // `Authorization`. Both spellings are one key, so withdrawing either refuses it.
+        let spellings = [sha256(shown), sha256(&[b"Bearer ", shown].concat())];
+        let lookup_keys = self.lookup_keys.load();
         let searched = lookup_keys.searched().iter();
         let hashes: SmallVec<_, 2> = searched
-            .map(|key| ImportedApiKey::new(key, &sha256))
+            .flat_map(|key| spellings.map(|sha256| ImportedApiKey::new(key, &sha256)))
             .collect();
         let found = self.records_of_import(&hashes, now);
 

@@ -254,6 +254,21 @@ async fn a_key_that_was_stored_with_its_scheme_is_accepted_in_authorization() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_key_does_not_come_back_without_the_scheme_that_it_was_stored_with() {
+    let import = Import::new().await;
+    let table = |key: &str| format!("key,client\n{key},acme\n");
+    let with_scheme = format!("Bearer {}", key(0));
+    assert_eq!(import.import(&table(&with_scheme), "--source old").await, 0);
+    assert_eq!(import.call(&key(0)).await.status, 200);
+
+    let keys = import.get("/v1/apikeys").await;
+    let id = keys["items"][0]["id"].as_str().expect("an id");
+    assert!(import.succeeds(&["keys", "revoke", id]).await);
+    assert_eq!(import.import(&table(&key(0)), "--source old").await, 0);
+    assert_eq!(import.call(&key(0)).await.status, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_reset_says_if_nothing_was_counted_for_its_key() {
     let text = "[admin]\nbind = '127.0.0.1:0'\ntoken = { env = 'TOKEN' }\n\
                 [limit.each]\nrate = '5/h'\nkey = 'client_ip'\n\

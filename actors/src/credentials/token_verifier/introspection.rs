@@ -20,15 +20,21 @@ use std::time::{Duration, SystemTime};
 const KIND_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
 
 /// The kinds that only an access token has, by RFC 7009, RFC 8693, RFC 9068 and Amazon Cognito.
-const ACCESS_KINDS: [&str; 4] = [
+const ACCESS_KINDS: [&str; 5] = [
     "access_token",
     "urn:ietf:params:oauth:token-type:access_token",
     "at+jwt",
+    "application/at+jwt",
     "access",
 ];
 
-/// The kinds that say only how a token is sent or written.
-const NEUTRAL_KINDS: [&str; 2] = ["bearer", "jwt"];
+/// The kinds that say only how a token is sent or written. `BearerToken` is that of Apigee.
+const NEUTRAL_KINDS: [&str; 4] = [
+    "bearer",
+    "bearertoken",
+    "jwt",
+    "urn:ietf:params:oauth:token-type:jwt",
+];
 
 /// Refuses what cannot be this issuer's token, so that the issuer does not see other credentials.
 pub fn check_before_asking(policy: &TokenPolicy, token: &[u8]) -> Result<(), TokenRefusal> {

@@ -113,7 +113,8 @@ section! {
         /// signature.
         headers: OneOrMany<SharedStr> = [],
         /// Headers that may differ between a request and its retry, such as a signature with a
-        /// time. Any other header that the service gets makes the retry a new message.
+        /// time. Other passed headers, except those of tracing and proxies, make the retry a new
+        /// message.
         ignore_headers: OneOrMany<SharedStr> = [],
     }
 }

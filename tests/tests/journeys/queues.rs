@@ -421,6 +421,32 @@ async fn any_delivered_header_may_name_a_tenant_unless_the_route_ignores_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_forwarded_host_or_a_precondition_sets_a_message_apart() {
+    let origin = scripted().await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let route = "enqueue = { queue = 'q', id = 'header:x-event' }";
+    let text = configuration(&folder, &origin, "at_once = 1", route)
+        .replace("[node]", "[node]\ntrusted_proxies = ['127.0.0.0/8']");
+    let gateway = Gateway::start(&text).await;
+
+    for (field, is_replayed) in [
+        ("x-forwarded-host: a.test", false),
+        ("x-forwarded-host: b.test", false),
+        ("x-forwarded-host: a.test", true),
+        ("if-match: \"1\"", false),
+        ("if-match: \"2\"", false),
+        ("if-match: \"1\"", true),
+    ] {
+        let answer = post(&gateway, "/a", &["x-event: 1", field], "200").await;
+        assert_eq!(
+            answer.fields.has("idempotent-replayed"),
+            is_replayed,
+            "{field}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn anonymous_tenants_with_the_same_event_id_lose_no_message() {
     let origin = scripted().await;
     let route = "enqueue = { queue = 'q', id = 'header:x-event', headers = ['x-tenant'] }\n\

@@ -2,6 +2,16 @@
 //! other header may name the caller or its tenant, so a gap in these lists costs a cache hit or
 //! delivers a retry twice, and leaks or loses nothing. The manual has the same lists.
 
+/// The headers that change what the same method, path and body ask for.
+pub(crate) const QUALIFYING_HEADERS: [&str; 6] = [
+    "content-language",
+    "content-range",
+    "if",
+    "if-match",
+    "if-none-match",
+    "if-unmodified-since",
+];
+
 /// Whether a header traces a request or tells of its way, and so differs between a request and its
 /// repetition.
 #[rustfmt::skip]
@@ -21,9 +31,10 @@ pub(crate) fn is_of_transit(name: &str) -> bool {
         | "x-amzn-trace-id" | "x-amz-cf-id" | "cloudfront-forwarded-proto"
         | "cloudfront-viewer-address" | "x-cloud-trace-context" | "x-azure-ref" | "x-azure-clientip"
         | "x-azure-socketip" | "x-azure-requestchain" | "x-azure-requestchainv2" | "x-azure-fdid"
-        | "x-appgw-trace-id" | "x-arr-log-id"
+        | "x-azure-ja4-fingerprint" | "x-appgw-trace-id" | "x-arr-log-id"
         // Cloudflare, Fastly, Akamai, Varnish, Envoy and Kong.
-        | "cf-ray" | "cf-connecting-ip" | "cf-visitor" | "fastly-client-ip" | "fastly-ff"
+        | "cf-ray" | "cf-connecting-ip" | "cf-connecting-ipv6" | "cf-pseudo-ipv4" | "cf-visitor"
+        | "fastly-client-ip" | "fastly-ff"
         | "fastly-ssl" | "x-timer" | "akamai-origin-hop" | "x-varnish" | "x-envoy-attempt-count"
         | "x-envoy-expected-rq-timeout-ms" | "x-envoy-external-address" | "x-envoy-internal"
         | "x-kong-request-id"

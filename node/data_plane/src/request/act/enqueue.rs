@@ -8,6 +8,7 @@ use crate::{
     bodies::{fault::BodyFault, json_field},
     live::snapshot::LiveRoute,
     outbound::{added_headers::added_names, redis::RedisQueue},
+    protocol::known_headers::QUALIFYING_HEADERS,
     queues::{BrokerMessage, Envelope, Message, MessageId, Queue, QueueRefusal, Stored},
     request::{
         environment::RequestEnvironment,
@@ -31,11 +32,10 @@ use http::{
 };
 use std::{num::NonZeroU64, sync::Arc};
 
-/// The caller's headers that every queued message keeps: those about its body, its preconditions
-/// and its trace.
+/// The caller's headers that every queued message keeps beside [`QUALIFYING_HEADERS`]: those about
+/// its body and its trace.
 const ALWAYS_KEPT_HEADERS: &str = "\
-    content-type content-encoding content-language content-range idempotency-key \
-    if if-match if-none-match if-unmodified-since via traceparent tracestate b3 \
+    content-type content-encoding idempotency-key via traceparent tracestate b3 \
     x-b3-traceid x-b3-spanid x-b3-parentspanid x-b3-sampled x-b3-flags";
 
 /// An internal header that marks a queued message whose outcome the caller can poll on a status
@@ -354,6 +354,7 @@ fn is_kept(name: &HeaderName, enqueue: &Enqueue, changed: &[HeaderName], live: &
     let mut set_by_route = edits.set.iter().chain(&edits.add);
 
     ALWAYS_KEPT_HEADERS.split(' ').any(|kept| name == kept)
+        || QUALIFYING_HEADERS.contains(&name.as_str())
         || is_identity_header(name.as_str())
         || enqueue.headers.contains(name)
         || changed.contains(name)

@@ -34,10 +34,15 @@ pub(super) fn of(
 ) -> Option<MessageKey> {
     let key = idempotency_key(forward, body, enqueue, admitted)?;
 
+    let (head, origin) = (&admitted.checked.head, &admitted.checked.origin);
     let sender = MessageSender {
         caller: Caller::of(admitted, &context.accepted_callers),
         route: &admitted.live_route.route,
-        host: admitted.checked.head.host(),
+        host: head.host(),
+        forwarded_host: origin
+            .host
+            .as_ref()
+            .filter(|host| Some(*host) != head.authority.as_ref()),
         sent_headers: forward.sent_headers(),
         headers: &forward.request.headers,
         set_by_services,

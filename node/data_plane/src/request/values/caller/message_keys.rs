@@ -10,7 +10,7 @@ use super::{
 use crate::{cache::key::KeyWriter, request::values::caller_values};
 use actors::credentials::identity::Credential;
 use config::Route;
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The caller of a route with a queue.
 pub(in crate::request) struct MessageSender<'a> {
@@ -18,6 +18,8 @@ pub(in crate::request) struct MessageSender<'a> {
     pub(in crate::request) caller: Option<Caller<'a>>,
     pub(in crate::request) route: &'a Route,
     pub(in crate::request) host: &'a str,
+    /// The host that a trusted proxy has named in place of `host`.
+    pub(in crate::request) forwarded_host: Option<&'a HeaderValue>,
     /// The headers before the route's edits.
     pub(in crate::request) sent_headers: &'a HeaderMap,
     /// The headers for the endpoint, and the names of those that authorisers and processors have

@@ -5,7 +5,7 @@
 //! twice, and one too few would lose a message.
 
 use super::MessageSender;
-use crate::protocol::known_headers::is_of_transit;
+use crate::protocol::known_headers::{QUALIFYING_HEADERS, is_of_transit};
 use crate::request::values::cookies::cookies;
 use actors::credentials::{
     api_keys::strip_bearer,
@@ -78,6 +78,10 @@ impl<'a> PassedValues<'a> {
         let listed = route.enqueue.iter().flat_map(|enqueue| &enqueue.headers);
         let delivered = listed.chain(sender.set_by_services);
         passed.headers.extend(delivered.map(HeaderName::as_str));
+        let qualifying = QUALIFYING_HEADERS.into_iter();
+        passed
+            .headers
+            .extend(qualifying.filter(|name| sender.headers.contains_key(*name)));
 
         for step in &request.body {
             match step {
@@ -178,6 +182,9 @@ impl<'a> PassedValues<'a> {
         }
         if self.has_host {
             values.insert("host".into(), Some(sender.host.into()));
+        }
+        if let Some(host) = sender.forwarded_host {
+            values.insert("forwarded host".into(), Some(host.as_bytes().into()));
         }
         for name in &self.read_cookies {
             let value = cookies(sender.sent_headers, name).find(|value| !value.is_empty());

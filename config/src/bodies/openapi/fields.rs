@@ -60,7 +60,7 @@ static COMPONENTS: Fields = Fields(&[
 ]);
 
 static SECURITY_SCHEME: Fields = Fields(&[(
-    "type name in scheme bearerFormat flows openIdConnectUrl oauth2MetadataUrl",
+    "type name in scheme bearerFormat flows scopes openIdConnectUrl oauth2MetadataUrl",
     Content::Any,
 )]);
 
@@ -73,7 +73,7 @@ static PATH_ITEM: Fields = Fields(&[
 ]);
 
 static OPERATION: Fields = Fields(&[
-    ("operationId responses callbacks", Content::Any),
+    ("operationId responses produces callbacks", Content::Any),
     ("security", Content::List),
     ("servers", Content::ListOf(&SERVER)),
     ("parameters", Content::ListOf(&PARAMETER)),
@@ -81,7 +81,7 @@ static OPERATION: Fields = Fields(&[
 ]);
 
 static PARAMETER: Fields = Fields(&[
-    ("name schema", Content::Any),
+    ("name schema nullable", Content::Any),
     (
         "in",
         Content::Word(&["path", "query", "header", "cookie", "querystring"]),
@@ -95,6 +95,7 @@ static PARAMETER: Fields = Fields(&[
 ]);
 
 static REQUEST_BODY: Fields = Fields(&[
+    ("name", Content::Any),
     ("required", Content::Boolean),
     ("content", Content::MapOf(&MEDIA_TYPE)),
 ]);

@@ -186,6 +186,7 @@ impl<'f> SchemaCompiler<'f> {
                 schema.extend(self.keyword(keyword, value, written, &read_only, notes));
             }
 
+            require_marked_properties(written, &read_only, &mut schema);
             if let Some(pattern) = written.text("pattern") {
                 self.require_pattern(pattern, &mut schema, notes);
             }
@@ -280,13 +281,6 @@ impl<'f> SchemaCompiler<'f> {
                 .map(|count| json!(count as u64)),
             ("pattern", Value::String(_)) => return None,
             ("required", Value::Array(names)) if !names.iter().all(Value::is_string) => None,
-            // The form of JSON Schema's third draft, which would leave the property optional.
-            ("properties", Value::Object(all)) if all.values().any(|it| it["required"] == true) => {
-                notes
-                    .gaps
-                    .push(format!("`required: true` in a property {MALFORMED}"));
-                return None;
-            }
             ("required", Value::Array(names)) => Some(json!(
                 names
                     .iter()
@@ -602,6 +596,24 @@ fn nullable(mut schema: Map<String, Value>) -> Value {
     }
 
     schema.into()
+}
+
+/// Requires the properties that say `required: true` themselves, as in JSON Schema's third draft and
+/// in documents of NestJS.
+fn require_marked_properties(
+    written: Located<'_>,
+    read_only: &BTreeSet<&str>,
+    schema: &mut Map<String, Value>,
+) {
+    for (name, property) in written.get("properties").members() {
+        if property.value["required"] == true
+            && !read_only.contains(name)
+            && let Value::Array(names) = schema.entry("required").or_insert(json!([]))
+            && !names.iter().any(|required| required == name)
+        {
+            names.push(name.into());
+        }
+    }
 }
 
 /// The fields that only responses have, so that `required` does not count for them.

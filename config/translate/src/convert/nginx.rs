@@ -107,7 +107,8 @@ pub fn convert_nginx(
     source: &dyn ConfigSource,
     ignore: &[String],
 ) -> Result<Conversion, ConvertError> {
-    let directives = with_outer_blocks(includes::read(path, text, source)?);
+    let mut directives = with_outer_blocks(includes::read(path, text, source)?);
+    parameters::respell(&mut directives);
 
     let mut ledger = Ledger::new(ignore);
     let main = Scope::new(Block::read(&directives, BlockKind::Main, &mut ledger));

@@ -451,6 +451,17 @@ async fn forms_and_patterns_that_look_ahead_are_checked_unless_the_route_decline
 }
 
 #[tokio::test]
+async fn a_property_that_says_itself_that_it_is_required_is_so() {
+    let api = "{ openapi: 3.0.0, paths: { /a: { post: { requestBody: { content: { application/json: \
+               { schema: { properties: { b: { type: string, required: true } } } } } } } } } }";
+    let (gateway, _origin, _folder) = serving("openapi = 'DIR/a.yaml'", &[("a.yaml", api)]).await;
+
+    let post = async |body| outcome(&gateway, "POST /a", &[JSON], body).await;
+    assert_eq!(post(r#"{"b":"c"}"#).await, "200");
+    assert_eq!(post("{}").await, "body /b");
+}
+
+#[tokio::test]
 async fn formats_are_as_strict_as_the_route_says() {
     for (formats, expected) in [
         ("'lenient'", ["200", "body /mail"]),

@@ -69,6 +69,15 @@ async fn a_made_up_directive_parameter_or_field_is_never_ignored() {
 }
 
 #[tokio::test]
+async fn another_letter_case_or_a_location_that_matches_nothing_closes_nothing() {
+    let server = "server { sendfile On; ssl_protocols tlsv1.3; location / { return 200; }";
+    assert_eq!(nginx(&format!("{server} }}")).await.status, 0);
+
+    let converted = nginx(&format!("{server} location *.php {{ deny all; }} }}")).await;
+    assert!(!converted.is_closed("root"), "{}", converted.text);
+}
+
+#[tokio::test]
 async fn a_predicate_location_closes_the_prefixes_that_it_wins_over() {
     let converted = nginx(
         "server {

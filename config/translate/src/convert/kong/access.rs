@@ -194,9 +194,20 @@ impl Converter<'_> {
     }
 
     fn key_providers(&mut self, config: &Entity, edits: &mut Edits) -> Vec<String> {
+        // By default, Konnect names the realm of the control plane's own keys.
+        let mut realms = config
+            .get("identity_realms")
+            .as_array()
+            .into_iter()
+            .flatten();
+        let needless = if realms.all(|realm| realm["scope"] == "cp") {
+            "run_on_preflight realm identity_realms"
+        } else {
+            "run_on_preflight realm"
+        };
         config.classify(
             "key_names hide_credentials key_in_header key_in_query key_in_body anonymous",
-            "run_on_preflight realm",
+            needless,
             &mut self.ledger,
         );
 

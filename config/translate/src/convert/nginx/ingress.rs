@@ -229,6 +229,7 @@ impl Writer {
         let depth = 2;
         let mut directives = syntax::parse(annotation, text, depth, &mut self.serial)
             .map_err(|error| error.message)?;
+        super::parameters::respell(&mut directives);
         self.remove_ineffective(&mut directives)?;
 
         Ok(directives)

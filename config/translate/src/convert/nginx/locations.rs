@@ -318,8 +318,9 @@ impl<'a> Converter<'a> {
             return PathMatch::plain(Modifier::Exact, outer.paths.clone());
         }
 
-        // Only a later nginx can give a meaning to other signs at the start.
-        let is_path = pattern.starts_with(|c: char| c.is_alphanumeric() || "/@.".contains(c));
+        // Only a later nginx can give a meaning to other signs at the start. The last three begin
+        // an expression whose `~` was forgotten, which matches nothing.
+        let is_path = pattern.starts_with(|c: char| c.is_alphanumeric() || r"/@.^\*".contains(c));
         let has_modifier = directive.args.len() > 1;
         if operator.is_empty() && (!is_path || has_modifier) {
             let (modifier, why) = if pattern.starts_with('$') {

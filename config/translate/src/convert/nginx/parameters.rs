@@ -69,23 +69,41 @@ const PARAMETERS: &[(&str, usize, &str)] = &[
     ),
 ];
 
-/// Returns the first parameter of a directive that the converter does not know.
-pub(super) fn unknown_parameter(directive: &Directive) -> Option<&str> {
+/// Returns the number of a directive's free arguments, and the words that may follow them.
+fn parameters_of(directive: &Directive) -> Option<(usize, &'static str)> {
     let (_, free, known) = PARAMETERS
         .iter()
         .find(|(names, ..)| is_listed(names, directive.name()))?;
+    Some((*free, known))
+}
 
-    let is_known = |written: &str| {
-        let name = written.split_inclusive('=').next().unwrap_or_default();
+fn name_of(parameter: &str) -> &str {
+    parameter.split_inclusive('=').next().unwrap_or_default()
+}
 
-        // nginx reads the flags of cookies in any case, and fills in variables itself.
-        let name = match directive.name() {
-            "proxy_cookie_flags" => &name.to_ascii_lowercase(),
-            _ => name,
+/// Gives known parameters their usual spelling, because nginx reads words such as `On` in any case.
+pub(super) fn respell(directives: &mut [Directive]) {
+    // The entries of a map are no directives.
+    for directive in directives.iter_mut().filter(|it| it.name() != "map") {
+        respell(&mut directive.block);
+        let Some((free, known)) = parameters_of(directive) else {
+            continue;
         };
-        is_listed(known, name) || name.starts_with('$')
-    };
 
-    let mut written = directive.args.iter().skip(*free).map(String::as_str);
-    written.find(|written| !is_known(written))
+        for written in directive.args.iter_mut().skip(free) {
+            let mut known = known.split_whitespace();
+            if let Some(usual) = known.find(|it| it.eq_ignore_ascii_case(name_of(written))) {
+                written.replace_range(..usual.len(), usual);
+            }
+        }
+    }
+}
+
+/// Returns the first parameter of a directive that the converter does not know.
+pub(super) fn unknown_parameter(directive: &Directive) -> Option<&str> {
+    let (free, known) = parameters_of(directive)?;
+
+    // nginx fills in variables itself.
+    let mut written = directive.args.iter().skip(free).map(String::as_str);
+    written.find(|written| !is_listed(known, name_of(written)) && !written.starts_with('$'))
 }

@@ -260,7 +260,7 @@ impl Expanded {
             }
             ([_], StandIn::MailAddress) => vec![format!("{name}@example.com")],
             ([_], StandIn::Uuid) => vec![format!("00000000-0000-0000-0000-{number:0>12}")],
-            ([_], StandIn::BrokerUrl) => vec![format!("amqps://{name}")],
+            ([_], StandIn::BrokerUrl) => vec![format!("amqps://{name}/{name}")],
             ([_], StandIn::LongTime) => vec!["1m".to_string()],
             ([Part::Unknown(_), ..], StandIn::HttpsUrl) if !name.contains("://") => {
                 vec![format!("https://{name}")]

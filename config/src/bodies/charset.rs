@@ -1,6 +1,8 @@
 //! The encoding that a body's label names.
 
 use encoding_rs::{Encoding, REPLACEMENT, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use regex::Regex;
+use std::sync::LazyLock;
 
 /// The encoding in which a template writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,7 +30,17 @@ impl Charset {
     }
 
     pub(crate) fn has(self, sign: char) -> bool {
-        let is_mapped = || !self.encoding.encode(sign.encode_utf8(&mut [0; 4])).2;
+        // Japanese encoders write a similar character for some, even `\` for `¥`.
+        let is_mapped = || {
+            let mut text = [0; 4];
+            let text = &*sign.encode_utf8(&mut text);
+            let bytes = self.encoding.encode(text).0;
+            self.encoding
+                .output_encoding()
+                .decode_without_bom_handling(&bytes)
+                .0
+                == text
+        };
         sign.is_ascii() || sign <= self.last && (self.encoding == UTF_8 || is_mapped())
     }
 
@@ -36,13 +48,26 @@ impl Charset {
         [UTF_16LE, UTF_16BE].contains(&self.encoding)
     }
 
-    /// Returns the name with which an XML document declares this encoding, unless parsers find it
-    /// by themselves.
-    pub(crate) fn name_to_declare(self) -> Option<&'static str> {
-        match self.last {
-            '\x7f' => None,
-            '\u{ff}' => Some("ISO-8859-1"),
-            _ => (self != Self::UTF_8 && !self.is_utf16()).then(|| self.encoding.name()),
+    /// Makes an XML document name this encoding, unless parsers find it by themselves. Many never see
+    /// the content type.
+    pub(crate) fn declare_in(self, xml: &mut String) {
+        static VERSION: LazyLock<Regex> = LazyLock::new(|| {
+            Regex::new(r#"^<\?xml\s+version\s*=\s*["'][^"']*["']"#).expect("it is valid")
+        });
+
+        let name = match self.last {
+            '\x7f' => return,
+            '\u{ff}' => "ISO-8859-1",
+            _ if self == Self::UTF_8 || self.is_utf16() => return,
+            _ => self.encoding.name(),
+        };
+        if xml.is_empty() || declared_encoding(xml.as_bytes()).is_some() {
+            return;
+        }
+
+        match VERSION.find(xml).map(|found| found.end()) {
+            Some(end) => xml.insert_str(end, &format!(r#" encoding="{name}""#)),
+            None => xml.insert_str(0, &format!(r#"<?xml version="1.0" encoding="{name}"?>"#)),
         }
     }
 

@@ -15,7 +15,7 @@ pub use escape::JsonNumberText;
 use super::{Charset, hash};
 use crate::{PathPattern, percent, problem::FileMistake};
 use http::{HeaderValue, StatusCode};
-use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, Value};
+use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, Value, machinery::Token};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -209,9 +209,10 @@ impl BodyTemplate {
             return Some(Vec::new());
         }
 
-        let uses = self.source.split(variable).skip(1);
-        uses.filter(|rest| !rest.starts_with(['"', '>']))
-            .map(member_at_start)
+        let is_use = |token: &Token<'_>| matches!(token, Token::Ident(name) if *name == variable);
+        nesting::tokens(&self.source)
+            .filter(|(token, _)| is_use(token))
+            .map(|(_, span)| member_at_start(&self.source[span.end_offset as usize..]))
             .collect()
     }
 
@@ -269,14 +270,9 @@ impl BodyTemplate {
             &marked
         };
 
-        // Many parsers never see the content type, and read a document without a declaration as UTF-8.
         let mut text = escape::resolve(marked, self.format, self.charset)?;
-        if self.is_xml
-            && let Some(name) = self.charset.name_to_declare()
-            && !text.is_empty()
-            && !text.starts_with("<?xml ")
-        {
-            text.insert_str(0, &format!(r#"<?xml version="1.0" encoding="{name}"?>"#));
+        if self.is_xml {
+            self.charset.declare_in(&mut text);
         }
 
         Ok(RenderedBody {

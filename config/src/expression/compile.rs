@@ -152,7 +152,9 @@ fn member_access(expr: &Expr) -> Option<(&IdedExpr, &str, InputForm)> {
             (operators::OPT_INDEX | operators::OPT_SELECT, [group, name]) => {
                 (group, literal_text(name)?, InputForm::Optional)
             }
-            (operators::IN, [name, group]) => (group, literal_text(name)?, InputForm::Presence),
+            (operators::IN | library::AMONG, [name, group]) => {
+                (group, literal_text(name)?, InputForm::Presence)
+            }
             _ => return None,
         },
         _ => return None,
@@ -723,8 +725,7 @@ fn compare_strictly(call: &mut CallExpr) {
     call.func_name = match &*call.func_name {
         operators::EQUALS => library::EQUALS,
         operators::NOT_EQUALS => library::DIFFERS,
-        // With a name on its left, it tests whether a member is present.
-        operators::IN if literal_text(&call.args[0]).is_none() => library::AMONG,
+        operators::IN => library::AMONG,
         _ => return,
     }
     .into();

@@ -6,7 +6,7 @@ use cel::{
     Context, Env, ExecutionError, RuntimeOptions,
     common::{
         types::{
-            CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, Kind,
+            CelBool, CelBytes, CelList, CelMap, CelMapKey, CelOptional, CelString, DYN_TYPE, Kind,
             STRING_TYPE, Type,
         },
         value::{CowVal, StaticVal, Val},
@@ -159,9 +159,19 @@ fn among<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
     let is_found = all
         .ok_or(ExecutionError::MissingArgumentOrTarget)?
         .contains(&*args[0])?;
-    if !is_found && let Some(list) = args[1].downcast_ref::<CelList<'_>>() {
+    if !is_found {
+        let list = args[1].downcast_ref::<CelList<'_>>().into_iter();
+        let map = args[1].downcast_ref::<CelMap<'_>>().into_iter();
+        let entries = list.flat_map(|list| list.inner()).map(|entry| &**entry);
+        let keys = map
+            .flat_map(|map| map.inner().keys())
+            .map(|key| key.inner());
+
         // A list that names both forms, as `[1, '1']` does, has one that fits.
-        let mut compared = list.inner().iter().map(|it| are_equal(&*args[0], &**it));
+        let mut compared = entries
+            .chain(keys)
+            .filter(|entry| entry.get_type().kind() != Kind::NullType)
+            .map(|entry| check_comparable(&*args[0], entry));
         let first = compared.next();
         if compared.all(|it| it.is_err()) {
             first.transpose()?;
@@ -176,17 +186,39 @@ fn are_equal(one: &dyn Val, other: &dyn Val) -> Result<bool, ExecutionError> {
     Ok(one.equals(other))
 }
 
-/// Fails if a number or a boolean meets what XML has in its place: a string, or for an element with
-/// attributes or a repeated one, a map or a list.
+/// Whether a value has text within, as an element of XML has if it has attributes or is repeated.
+fn wraps_text(value: &dyn Val) -> bool {
+    if let Some(map) = value.downcast_ref::<CelMap<'_>>() {
+        return map.inner().contains_key(&CelMapKey::from("#text"));
+    }
+
+    let list = value.downcast_ref::<CelList<'_>>();
+    list.and_then(|list| list.inner().first())
+        .is_some_and(|first| first.get_type().kind() == Kind::String || wraps_text(&**first))
+}
+
+/// Fails where the text of XML would be unequal only because of its form.
 fn check_comparable(one: &dyn Val, other: &dyn Val) -> Result<(), ExecutionError> {
-    let kinds = [one, other].map(|value| value.get_type().kind());
-    let is_typed =
-        |kind: &Kind| matches!(kind, Kind::Boolean | Kind::Int | Kind::UInt | Kind::Double);
-    let is_of_xml = |kind: &Kind| matches!(kind, Kind::String | Kind::Map | Kind::List);
-    if kinds.iter().any(is_of_xml) && kinds.iter().any(is_typed) {
+    let misreads = |text: &dyn Val, with: &dyn Val| match with.get_type().kind() {
+        Kind::Boolean | Kind::Int | Kind::UInt | Kind::Double => {
+            text.get_type().kind() == Kind::String || wraps_text(text)
+        }
+        Kind::String => wraps_text(text),
+        _ => false,
+    };
+    if misreads(one, other) || misreads(other, one) {
         return Err(ExecutionError::function_error(EQUALS, ""));
     }
 
+    if let Some(one) = one.downcast_ref::<CelMap<'_>>()
+        && let Some(other) = other.downcast_ref::<CelMap<'_>>()
+    {
+        for (key, one) in one.inner() {
+            if let Some(other) = other.inner().get(key) {
+                check_comparable(&**one, &**other)?;
+            }
+        }
+    }
     if let Some(one) = one
         .downcast_ref::<CelOptional<'_>>()
         .and_then(CelOptional::inner)

@@ -40,9 +40,9 @@ impl ValueType {
         *self == Any || matches!(self, Other(name) if names.contains(&&**name))
     }
 
-    /// Whether the type of a value, or of the entries of a list, is known only at evaluation.
+    /// Whether the type of a value, or of one within it, is known only at evaluation.
     pub(super) fn is_open(&self) -> bool {
-        *self == Any || matches!(self, List(entry) if **entry == Any)
+        *self == Any || matches!(self, List(inner) | Optional(inner) if inner.is_open())
     }
 
     fn fits(&self, other: &Self) -> bool {

@@ -64,6 +64,7 @@ async fn facts() -> Origin {
                     "content-type: text/xml\r\n",
                     "<a><b>1</b></a>".into(),
                 ),
+                "elements" => ("200", "content-type: text/xml\r\n", "<a><b>true</b><c d='e'>1</c><f>1</f><f>2</f></a>".into()),
                 "silent" => return exchange.silence().await,
                 _ => {
                     if kind == "slow" {
@@ -327,6 +328,29 @@ async fn a_page_reads_xml_and_long_lists_and_blames_no_caller_for_a_missing_fiel
 
     let lacking = Rig::start(&text, "{{ lookup.a.c }}").await;
     lacking.get("/").await.refuses(502, "E5024");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_text_of_xml_is_never_unequal_only_because_of_its_form() {
+    for (condition, status) in [
+        ("lookup.x.a.b != true", 403),
+        ("lookup.x.a.?b != optional.of(true)", 403),
+        ("!(lookup.x.a.b in [true, null])", 403),
+        ("!(lookup.x.a.b in {true: 1})", 403),
+        ("lookup.x.a != {'b': true}", 403),
+        ("lookup.x.a.c != '1'", 403),
+        ("lookup.x.a.f != '1'", 403),
+        ("bool(lookup.x.a.b) && lookup.x.a != ''", 200),
+        (
+            "'b' in lookup.x.a && !('z' in lookup.x.a) && '2' in lookup.x.a.f",
+            200,
+        ),
+    ] {
+        let keys = format!("lookup = 'x'\nrequire = {condition:?}");
+        let text = lookup("x", "/elements/a", "xml = {}") + &forwarding("/", &keys);
+        let rig = Rig::start(&text, "").await;
+        assert_eq!(rig.get("/").await.status, status, "{condition}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,10 @@ use crate::{
 };
 use minijinja::{Environment, context};
 use regex::Regex;
-use std::{collections::BTreeSet, sync::LazyLock};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::LazyLock,
+};
 use strum::VariantNames;
 
 const VARIABLES: [&str; 6] = ["path", "query", "headers", "claim", "lookup", "method"];
@@ -256,9 +259,26 @@ pub(super) fn malformed_xml(source: &str) -> Option<FileMistake> {
         return None;
     }
 
+    // Each expression gets a name of its own, because it may name an attribute or an element.
+    let mut expressions = HashMap::new();
     let text = TAGS.replace_all(source, |found: &regex::Captures<'_>| {
-        let value = if found.get(1).is_some() { "a" } else { "" };
-        value.to_owned() + &"\n".repeat(found[0].matches('\n').count())
+        let count = expressions.len();
+        let value = match found.get(1) {
+            None => String::new(),
+            Some(_)
+                if source[..found.get_match().start()].ends_with(['#', 'x'])
+                    && source[found.get_match().end()..].starts_with(';') =>
+            {
+                "65".into()
+            }
+            Some(expression) => {
+                let written = expression
+                    .as_str()
+                    .replace(|c: char| c.is_whitespace() || c == '-', "");
+                format!("a{}", expressions.entry(written).or_insert(count))
+            }
+        };
+        value + &"\n".repeat(found[0].matches('\n').count())
     });
     let document = text.trim_start();
     if document.is_empty() {
@@ -284,7 +304,11 @@ pub(super) fn charset(
     let mut parameters = content_type.split(';').filter_map(|it| it.split_once('='));
     let parameter = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
     let at = match format {
-        BodyFormat::Xml => source.find("<?xml"),
+        // One within CDATA belongs to an embedded document.
+        BodyFormat::Xml => source
+            .split("<![CDATA[")
+            .next()
+            .and_then(|start| start.find("<?xml")),
         _ => None,
     };
     let labels = [

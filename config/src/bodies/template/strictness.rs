@@ -21,9 +21,10 @@ type Edit = (Range<u32>, String);
 
 type Comparison = fn(&Value, &Value) -> bool;
 
-const COMPARISONS: [(&[&str], Comparison); 6] = [
+const COMPARISONS: [(&[&str], Comparison); 7] = [
     (&["==", "eq", "equalto"], tests::is_eq),
     (&["!=", "ne"], tests::is_ne),
+    (&["sameas"], tests::is_sameas),
     (&["<", "lt", "lessthan"], tests::is_lt),
     (&["<=", "le"], tests::is_le),
     (&[">", "gt", "greaterthan"], tests::is_gt),
@@ -39,9 +40,9 @@ pub(super) fn add_functions(environment: &mut Environment<'_>) {
             environment.add_test(
                 *name,
                 move |state: &State<'_, '_>, one: &Value, other: &Value| {
-                    // A nil has no place among numbers, although it equals none of them.
-                    let is_ordering = !matches!(names[0], "==" | "!=");
-                    if is_ordering && (one.is_none() || other.is_none()) {
+                    // A nil or a missing value has no place among numbers, although it equals none.
+                    let is_absent = |value: &Value| value.is_none() || value.is_undefined();
+                    if names[0].starts_with(['<', '>']) && (is_absent(one) || is_absent(other)) {
                         return Err(ErrorKind::InvalidOperation.into());
                     }
 
@@ -59,6 +60,15 @@ pub(super) fn add_functions(environment: &mut Environment<'_>) {
         });
     }
 
+    let number = |value: &Value| check_comparable(value, &0.into()).map(|()| value.clone());
+    environment.add_test("even", move |value: &Value| {
+        number(value).map(tests::is_even)
+    });
+    environment.add_test("odd", move |value: &Value| number(value).map(tests::is_odd));
+    environment.add_test("divisibleby", move |value: &Value, by: &Value| {
+        Ok::<_, Error>(tests::is_divisibleby(&number(value)?, &number(by)?))
+    });
+
     environment.add_test("in", is_in);
     environment.add_filter(COMPARED, compared);
     environment.add_filter(PRESENT, |value: Value| match value.kind() {
@@ -69,16 +79,35 @@ pub(super) fn add_functions(environment: &mut Environment<'_>) {
     });
 }
 
-/// An element of XML is a map if it has attributes, and a list if it is repeated.
+/// Whether a value has text within, as an element of XML has if it has attributes or is repeated.
+fn wraps_text(value: &Value) -> bool {
+    match value.kind() {
+        ValueKind::Map => value
+            .get_attr("#text")
+            .is_ok_and(|text| !text.is_undefined()),
+        ValueKind::Seq => value
+            .get_item_by_index(0)
+            .is_ok_and(|first| first.kind() == ValueKind::String || wraps_text(&first)),
+        _ => false,
+    }
+}
+
 fn check_comparable(one: &Value, other: &Value) -> Result<(), Error> {
-    let kinds = [one.kind(), other.kind()];
-    let is_typed = |kind: &ValueKind| matches!(kind, ValueKind::Bool | ValueKind::Number);
-    let is_of_xml =
-        |kind: &ValueKind| matches!(kind, ValueKind::String | ValueKind::Map | ValueKind::Seq);
-    if kinds.iter().any(is_of_xml) && kinds.iter().any(is_typed) {
+    let misreads = |text: &Value, with: &Value| match with.kind() {
+        ValueKind::Bool | ValueKind::Number => text.kind() == ValueKind::String || wraps_text(text),
+        ValueKind::String => wraps_text(text),
+        _ => false,
+    };
+    if misreads(one, other) || misreads(other, one) {
         return Err(ErrorKind::InvalidOperation.into());
     }
 
+    let kinds = [one.kind(), other.kind()];
+    if kinds == [ValueKind::Map; 2] {
+        for key in one.try_iter()? {
+            check_comparable(&one.get_item(&key)?, &other.get_item(&key)?)?;
+        }
+    }
     if kinds == [ValueKind::Seq; 2] {
         for (one, other) in one.try_iter()?.zip(other.try_iter()?) {
             check_comparable(&one, &other)?;
@@ -109,9 +138,15 @@ fn charge(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
 
 fn is_in(state: &State<'_, '_>, value: &Value, all: &Value) -> Result<bool, Error> {
     let is_found = tests::is_in(state, value, all)?;
-    if !is_found && matches!(all.kind(), ValueKind::Seq | ValueKind::Iterable) {
+    if !is_found
+        && matches!(
+            all.kind(),
+            ValueKind::Seq | ValueKind::Iterable | ValueKind::Map
+        )
+    {
         // A list that names both forms, as `[1, "1"]` does, has one that fits.
-        let mut checked = all.try_iter()?.map(|item| check_comparable(value, &item));
+        let items = all.try_iter()?.filter(|item| !item.is_none());
+        let mut checked = items.map(|item| check_comparable(value, &item));
         let first = checked.next();
         if checked.all(|it| it.is_err()) {
             first.transpose()?;

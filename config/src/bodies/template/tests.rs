@@ -67,6 +67,11 @@ fn a_string_is_not_compared_with_a_number_or_a_boolean() {
         ("body in range(3)", true),
         ("[body] == [1]", true),
         ("body is true", false),
+        ("body in [1, none]", true),
+        ("body in {1: 'a'}", true),
+        ("{'a': body} == {'a': 1}", true),
+        ("body is odd", true),
+        ("body is sameas(true)", false),
         ("({'a': body == 1}.a if body is not none else false)", true),
         ("[body] | select('==', 1) | list | length == 1", true),
     ] {
@@ -136,6 +141,19 @@ fn the_bytes_of_a_body_are_what_its_label_says() {
             "",
             b"\xff\xfe<\0a\0/\0>\0",
         ),
+        (
+            "<?xml\nversion='1.0'?><a>{{ body }}</a>",
+            "text/xml; charset=Shift_JIS",
+            "¥",
+            b"<?xml\nversion='1.0' encoding=\"Shift_JIS\"?><a>&#165;</a>",
+        ),
+        (
+            "<a><![CDATA[<?xml encoding='latin1'?>]]>{{ body }}</a>",
+            "text/xml",
+            "é",
+            "<a><![CDATA[<?xml encoding='latin1'?>]]>é</a>".as_bytes(),
+        ),
+        ("<a>&#{{ body }};</a>", "text/xml", "66", b"<a>&#66;</a>"),
         (form, latin_form, "é", b"a=%E9"),
     ] {
         assert_eq!(
@@ -179,4 +197,23 @@ fn an_element_with_attributes_a_repeated_one_and_a_nil_are_no_numbers() {
         assert_eq!(render("{{ body < 9 }}", body), None);
     }
     assert_eq!(render("[{% for a in body %}1{% endfor %}]", "5"), None);
+}
+
+#[test]
+fn only_an_object_or_a_list_with_text_cannot_be_compared_with_one_value() {
+    let with_attribute = Value::from_pairs([("@unit", "kg"), ("#text", "5")]);
+    for body in [with_attribute, Value::from(vec!["5", "6"])] {
+        assert_eq!(render("{{ body != '5' }}", body), None);
+    }
+
+    let object = Value::from_pairs([("a", "1")]);
+    let rendered = render("{{ body != false and body != '' }}", object);
+    assert_eq!(rendered.as_deref(), Some("true"));
+}
+
+#[test]
+fn a_comment_reads_no_header() {
+    let source = "{# The headers we need. #}{{ headers['x-shop'] }}";
+    let template = compile(source, "application/json").expect("a valid template");
+    assert_eq!(template.read_members("headers"), Some(vec!["x-shop"]));
 }

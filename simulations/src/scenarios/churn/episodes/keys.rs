@@ -336,7 +336,9 @@ impl Keys<'_> {
             let mut stored = Vec::new();
             RecordStore::read_shared(self.run.disk_of(node), Path::new(STATE), |record| {
                 if [RecordKind::API_KEY, RecordKind::CLIENT].contains(&record.kind) {
-                    stored.push(record.encode());
+                    // Of a revoked record, nodes agree only on its end.
+                    let content = record.end.is_none().then(|| record.encode());
+                    stored.push((record.id, record.end, content));
                 }
             })?;
             lists.insert(stored);
@@ -345,17 +347,22 @@ impl Keys<'_> {
         Ok(lists.len() == 1)
     }
 
-    /// Returns each key and node with the node's response to that key.
+    /// Returns each key and node with the node's response to that key. It leaves out the 503 of a
+    /// node that says it is not ready, which the balancer learns only with its next probe.
     fn show_all(&mut self) -> Result<Vec<(usize, usize, Answer)>> {
         let (balancer, nodes) = (Rc::clone(&self.run.balancer), self.run.running.clone());
         self.run.finish(async move {
             let show = async |(key, node)| {
                 let shown = text(key);
                 let response = balancer.get(node, "/key", Some(("x-api-key", &shown)));
-                (key, node, response.await.answer)
+                let answer = response.await.answer;
+                let is_unready = answer.status == 503
+                    && balancer.get(node, "/readyz", None).await.answer.status == 503;
+                (!is_unready).then_some((key, node, answer))
             };
             let pairs = (0..KEYS).flat_map(|key| nodes.iter().map(move |node| (key, *node)));
-            join_all(pairs.map(show)).await
+            let answers = join_all(pairs.map(show)).await;
+            answers.into_iter().flatten().collect()
         })
     }
 

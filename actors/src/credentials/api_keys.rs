@@ -709,6 +709,7 @@ fn proof_content(
         wish: None,
         source: None,
         is_secret: false,
+        client_disabled_at: None,
         rest: BTreeMap::new(),
     }
 }

@@ -33,7 +33,8 @@ use self::changes::{NOTE_MAX, list, name, reference, scope, text};
 use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::{
-        ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
+        ApiKey, ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV,
+        client_record_id,
     },
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
@@ -47,6 +48,7 @@ use api::clients::{
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
+use config::unix_millis;
 use serde::Serialize;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
@@ -428,7 +430,7 @@ pub fn change_client(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedClient>, ChangeError> {
     let before = client_record_of(records, name, context)?;
-    let is_enabled = change.disabled == Some(false);
+    let disabled = change.disabled;
     let profile = changes::changed_profile(
         change,
         from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default(),
@@ -436,11 +438,35 @@ pub fn change_client(
 
     let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
     let mut edits = vec![edit_of(&before, group, context)];
-    if is_enabled {
-        edits.extend(records.forget_lost_keys(name, context.author));
+    match disabled {
+        Some(true) => edits.extend(hold_imported_keys(records, name, context)),
+        Some(false) => edits.extend(records.forget_lost_keys(name, context.author)),
+        None => {}
     }
 
     apply_edits(records, edits, before.id, changed_client)
+}
+
+/// Returns the edits that keep the imported keys of a client with it when it is disabled, although
+/// an import on the other side of a partition gives them to another client.
+fn hold_imported_keys(
+    records: &ReplicatedRecords,
+    client: &str,
+    context: &ChangeContext<'_>,
+) -> Vec<RecordEdit> {
+    let hold = |key: &Arc<ApiKey>| {
+        let record = records.with_replica(|replica| replica.get(key.id.record_id()))?;
+        let mut proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
+        proof.client_disabled_at = Some(unix_millis(records.wall()));
+        let group = (API_KEY_PROOF_GROUP, to_json(&proof));
+        Some(edit_of(&record, group, context))
+    };
+
+    let keys = records.keys.keys_of_client(client);
+    keys.iter()
+        .filter(|key| key.is_imported() && !key.is_revoked())
+        .filter_map(hold)
+        .collect()
 }
 
 /// Creates a client without a key. Fails if the client exists.

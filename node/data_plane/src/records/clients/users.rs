@@ -3,7 +3,7 @@
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for,
-    client_name_status, client_record_of, list, name,
+    client_name_status, client_record_of, hold_imported_keys, list, name,
     reports::{user_password, user_report},
     revoke_client, scope, sessions, set_first_profile,
     tokens::check_operator_name,
@@ -92,6 +92,11 @@ pub fn change(
         }
     };
 
+    let mut edits = Vec::new();
+    if change.disabled == Some(true) {
+        edits.extend(hold_imported_keys(records, name, context));
+    }
+
     let mut groups = Vec::new();
     if let Some(disabled) = change.disabled {
         let profile: ClientProfile =
@@ -112,12 +117,11 @@ pub fn change(
     )?;
     groups.push((USER_TERMS_GROUP, to_json(&terms)));
 
-    let mut edits = Vec::new();
     if let Some(password) = password {
         groups.push(password.group());
 
         // Whoever has signed in with the old password has to know the new one.
-        edits = sessions::end_all(records, before.id, context);
+        edits.extend(sessions::end_all(records, before.id, context));
     }
 
     edits.push(RecordEdit {

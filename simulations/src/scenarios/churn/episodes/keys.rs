@@ -23,6 +23,8 @@ use turmoil::Result;
 
 const KEYS: usize = 6;
 const STEPS: usize = 24;
+/// The names that files give to the client of a key, before its number.
+const CLIENTS: [&str; 2] = ["client", "renamed"];
 const ROTATE: &str = "/v1/cluster/rotate";
 
 /// How long the nodes of a whole cluster get to agree, and the pause between two looks.
@@ -144,10 +146,11 @@ impl Keys<'_> {
     /// Imports a file that would lift every restriction. Returns whether the node has taken it.
     fn import(&mut self, node: usize, keys: &[usize]) -> Result<bool> {
         let scope = format!("scope-{}", self.run.rng.below(3));
+        let client = self.run.rng.pick(&CLIENTS);
         let entry = |key: &usize| {
             json!({
                 "sha256": hex::encode(digest(&SHA256, text(*key).as_bytes())),
-                "client": format!("client-{key}"),
+                "client": format!("{client}-{key}"),
                 "scopes": [scope],
                 "networks": [],
                 "expires": null,
@@ -177,10 +180,12 @@ impl Keys<'_> {
             return Ok(());
         };
 
-        let (of_key, of_client) = (
-            format!("/v1/apikeys/{id}"),
-            format!("/v1/clients/client-{key}"),
-        );
+        let of_key = format!("/v1/apikeys/{id}");
+        let Some(report) = self.try_command(node, Method::GET, &of_key, Value::Null)? else {
+            return Ok(());
+        };
+        let client = report["client"].as_str().ok_or("a key has no client")?;
+        let of_client = format!("/v1/clients/{client}");
         let (method, path, body) = match self.run.rng.below(6) {
             0 => (Method::DELETE, of_key, Value::Null),
             1 => (Method::DELETE, of_client, Value::Null),
@@ -218,12 +223,10 @@ impl Keys<'_> {
         let enabled = json!({ "disabled": false });
         self.run
             .command(node, Method::PATCH, &format!("/v1/apikeys/{id}"), lifted)?;
-        self.run.command(
-            node,
-            Method::PATCH,
-            &format!("/v1/clients/client-{key}"),
-            enabled,
-        )?;
+        for client in CLIENTS {
+            let path = format!("/v1/clients/{client}-{key}");
+            self.try_command(node, Method::PATCH, &path, enabled.clone())?;
+        }
 
         self.keys[key].withdrawn_at.clear();
         self.arrived.retain(|(other, _)| *other != key);

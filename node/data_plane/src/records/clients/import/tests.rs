@@ -178,6 +178,32 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
 }
 
 #[test]
+fn a_key_stays_with_a_client_that_is_disabled_while_an_import_elsewhere_moves_it() {
+    for is_known_on_both_sides in [true, false] {
+        let here = Fixture::new();
+        let before_import = here.copy(2, |_| true);
+        here.import_with(json!({}));
+        let there = match is_known_on_both_sides {
+            true => here.copy(2, |_| true),
+            false => before_import,
+        };
+
+        // Two changes, so that the stamps differ from the move's also within one millisecond.
+        for disabled in [json!({ "disabled": true }), json!({ "disabled": true })] {
+            change_client(&here.records, "acme", change(disabled), &by(&"ana".into())).unwrap();
+        }
+        there.import(json!([{ "sha256": ABC, "client": "bolt" }]));
+        assert_eq!(there.client_of("abc").as_deref(), Some("bolt"));
+
+        for (from, to) in [(&here, &there), (&there, &here)] {
+            let all = from.records.with_replica(|it| it.iter().collect());
+            to.records.merge_own(all);
+            assert_eq!(to.client_of("abc"), None);
+        }
+    }
+}
+
+#[test]
 fn a_batch_with_a_wrong_key_changes_nothing() {
     let node = Fixture::new();
     node.import(json!([{ "sha256": ABC, "client": "acme" }]));

@@ -6,15 +6,13 @@
 
 mod amendment;
 mod cache;
-mod held;
 mod newer_protection;
 
-pub use held::Fallbacks;
 pub use newer_protection::NewerProtection;
 
 use crate::{
-    ConfigProblem, ConfigSource, Document, DocumentInputs, GatewayConfig, HeldDocuments, HeldState,
-    MAIN_DOCUMENT, Revision, catch_panic,
+    ConfigProblem, ConfigSource, Document, DocumentInputs, Fallbacks, GatewayConfig, HeldDocuments,
+    HeldState, MAIN_DOCUMENT, Revision, catch_panic,
     check::{self, NodeSections, Part, SharedTables},
     check_document_name,
     documents::{CarriedFiles, document_path},

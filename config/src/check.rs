@@ -471,7 +471,7 @@ fn values_of<T: Clone>(written: &[Spanned<T>]) -> Vec<T> {
 fn header_name(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
     match r.header_names.parse(name) {
         Ok(header) => Some(header),
-        Err(error) => error.report(name.at, name, r),
+        Err(error) => r.report(error, name.at, name),
     }
 }
 

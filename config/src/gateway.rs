@@ -18,6 +18,7 @@ mod credentials;
 mod describe;
 mod endpoint;
 mod envoy;
+mod equality;
 mod grpc;
 mod health;
 mod key_vault;

@@ -3,8 +3,10 @@
 //! `check` builds a [`GatewayConfig`] only if there is no error, and it never changes afterwards.
 
 mod describe;
+mod fallbacks;
 mod held;
 
+pub use fallbacks::Fallbacks;
 pub use held::{DocumentInputs, HeldDocument, HeldDocuments, HeldState};
 
 use crate::{
@@ -12,7 +14,7 @@ use crate::{
     ClusterConfig, ConfigSettings, DrillsConfig, KeyVaultConfig, KubernetesConfig, Limit,
     ListenerConfig, NodeConfig, OBJECT_PREFIX, ObjectSettings, ProcessorConfig, ProcessorWithRoute,
     QueueWithRoute, RedisConfig, Revision, Route, RoutingTable, ServiceConfig, TelemetryConfig,
-    TokensConfig, UpstreamCredentials, VaultIdentity, shared_definitions::SharedDefinitions,
+    TokensConfig, UpstreamCredentials, VaultIdentity,
 };
 use std::{
     path::{Path, PathBuf},
@@ -85,7 +87,9 @@ pub struct GatewayConfig {
 #[derive(Clone, Debug)]
 pub struct ObjectsConfig {
     pub settings: Arc<ObjectSettings>,
-    pub shared: Arc<SharedDefinitions>,
+    /// The reader's `SharedDefinitions`. They contain tables of the file, which this crate does not
+    /// know.
+    pub shared: Arc<dyn std::any::Any + Send + Sync>,
     /// The same configuration without the parts from Kubernetes objects. Set only in a
     /// configuration that has such parts.
     pub base: Option<Arc<GatewayConfig>>,

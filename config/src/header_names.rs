@@ -261,3 +261,21 @@ impl HeaderNameLog {
         }))
     }
 }
+
+/// The response headers that decide who may store, read or frame a page, besides those of CORS.
+#[rustfmt::skip]
+const PROTECTED_HEADERS: [&str; 9] = [
+    "cache-control", "expires", "cdn-cache-control", "cloudflare-cdn-cache-control",
+    "surrogate-control", "edge-control", "x-accel-expires", "content-security-policy",
+    "x-frame-options",
+];
+
+/// Whether `[defaults]` leave this response header of shoal's own pages alone. For a prefix with `*`,
+/// whether that holds for any of its headers.
+pub fn is_protected_header(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.starts_with("access-control-")
+        || PROTECTED_HEADERS
+            .iter()
+            .any(|own| covers_header(&name, own))
+}

@@ -16,6 +16,7 @@ pub mod allowances;
 mod assembly;
 pub mod bodies;
 mod bypass;
+mod changes;
 pub mod check;
 pub mod client_values;
 pub mod descriptor_table;
@@ -29,6 +30,7 @@ mod gateway;
 mod gateway_config;
 mod header_names;
 mod header_text;
+mod hosts;
 mod json_path;
 mod loader;
 mod log_levels;
@@ -36,7 +38,8 @@ pub mod names;
 pub mod networks;
 pub mod null_words;
 pub mod object_key;
-pub mod own_pages;
+mod own_addresses;
+mod own_pages;
 mod pack;
 mod panics;
 mod path_pattern;
@@ -60,25 +63,24 @@ mod units;
 mod unix_time;
 mod value_template;
 mod vault_secret;
+mod way_back;
 
 pub use allowances::{
     Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots,
 };
-pub use assembly::{
-    Assembler, Fallbacks, LoadResult, NewerProtection, load, load_recorded, load_text,
-};
+pub use assembly::{Assembler, LoadResult, NewerProtection, load, load_recorded, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
     BodySchema, BodyTemplate, Charset, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
     ParameterPlace, ParameterStyle, RenderedBody, SchemaViolation, Strictness, TemplateFailure,
     TemplateRole, ValueShape, ViolationKind, declared_encoding, yaml_options,
 };
+pub use changes::{ConfigDiff, ResourceChanges};
 pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{
-    ConfigDiff, ResourceChanges, StartupSettings, abandoned_queues, asks_about_values, diff,
-    diff_of_change, opened_by_change, opened_routes, silently_opened_routes, taken_ids,
-    without_common_ends,
+    StartupSettings, abandoned_queues, asks_about_values, diff, diff_of_change, opened_by_change,
+    opened_routes, silently_opened_routes, taken_ids, without_common_ends,
 };
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name,
@@ -91,9 +93,9 @@ pub use expression::{
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use gateway_config::{
-    DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
+    DocumentInputs, Fallbacks, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
 };
-pub use header_names::{LookupRead, NamedHeaders, covers_header};
+pub use header_names::{LookupRead, NamedHeaders, covers_header, is_protected_header};
 pub use header_text::header_text;
 pub use json_path::{JsonPath, JsonStep};
 pub use log_levels::{LOG_VARIABLE, LogArea, LogFilter, LogFilterError, LogLevel};

@@ -5,24 +5,7 @@
 //! that lets another origin, a cache or a processor get at a response.
 
 use crate::file::{defaults::DefaultsTable, expression::HeaderText, value::SpannedMap};
-
-/// The response headers that decide who may store, read or frame a page, besides those of CORS.
-#[rustfmt::skip]
-const PROTECTED_HEADERS: [&str; 9] = [
-    "cache-control", "expires", "cdn-cache-control", "cloudflare-cdn-cache-control",
-    "surrogate-control", "edge-control", "x-accel-expires", "content-security-policy",
-    "x-frame-options",
-];
-
-/// Whether `[defaults]` leave this response header of an own page alone. For a prefix with `*`,
-/// whether that holds for any of its headers.
-pub fn is_protected_header(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.starts_with("access-control-")
-        || PROTECTED_HEADERS
-            .iter()
-            .any(|own| crate::covers_header(&name, own))
-}
+use crate::is_protected_header;
 
 /// Returns the defaults for a route that is an own page. Processors stay, because they may refuse
 /// callers; they are not shown the response.

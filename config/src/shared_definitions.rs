@@ -2,7 +2,7 @@
 //! can be checked against them later.
 
 use crate::{
-    AuthProvider, Limit, LookupConfig, NamedHeaders, ProcessorConfig,
+    AuthProvider, Limit, LookupConfig, NamedHeaders, ObjectsConfig, ProcessorConfig,
     file::defaults::DefaultsTable,
     source_text::{SourceTexts, Span, Spanned},
 };
@@ -53,6 +53,13 @@ pub struct SharedDefinitions {
     pub(crate) texts: SourceTexts,
     pub(crate) has_cluster: bool,
     pub(crate) has_state_dir: bool,
+}
+
+impl SharedDefinitions {
+    pub fn from_config(config: &ObjectsConfig) -> &Self {
+        let shared = config.shared.downcast_ref();
+        shared.expect("only the reader makes an `ObjectsConfig`")
+    }
 }
 
 impl fmt::Debug for SharedDefinitions {

@@ -436,7 +436,11 @@ impl CliContext {
     ) -> Self {
         let environment = Arc::new(environment);
         let log = data_plane::telemetry::log::to_standard_error();
-        let key_vault = Arc::new(KeyVault::new(environment.clone(), log.clone()));
+        let key_vault = Arc::new(KeyVault::new(
+            environment.clone(),
+            ::config::key_vault_access,
+            log.clone(),
+        ));
         let sockets = Arc::new(sockets);
         let world = Arc::new(
             RealWorld::with_remote_files(key_vault.clone())

@@ -179,7 +179,7 @@ fn renames(
         let mut to = match parse_json_path(target) {
             Ok(to) => to,
             Err(error) => {
-                error.report::<()>(target.at, target, r);
+                r.report::<()>(error, target.at, target);
                 continue;
             }
         };

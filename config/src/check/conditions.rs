@@ -5,6 +5,7 @@
 //! then fails for each request that lacks the value.
 
 use super::did_you_mean;
+use crate::file::expression::place_of_read;
 use crate::{
     AuthMethod, AuthProvider, Expression, Input, InputRead, Limit, PathPattern, RouteRules,
     SentValue,
@@ -80,7 +81,11 @@ impl RouteInputs<'_> {
         let required = captures.chain(condition.expression.unguarded_reads());
         if let Some((read, message, help)) = self.first_lacking(required) {
             r.problems
-                .error(codes::EXPRESSION_NAME, condition.place_of(read, r), message)
+                .error(
+                    codes::EXPRESSION_NAME,
+                    place_of_read(condition, read, r),
+                    message,
+                )
                 .help(help);
             return;
         }
@@ -94,7 +99,7 @@ impl RouteInputs<'_> {
                 read.input
             );
             r.problems
-                .error(codes::NO_EFFECT, condition.place_of(read, r), message)
+                .error(codes::NO_EFFECT, place_of_read(condition, read, r), message)
                 .help("set `auth` on the route");
         }
     }
@@ -105,7 +110,7 @@ impl RouteInputs<'_> {
             if let Some((read, message, _)) =
                 self.first_lacking(condition.expression.unguarded_reads())
             {
-                let at = condition.place_of(read, r);
+                let at = place_of_read(condition, read, r);
                 let message =
                     format!("`require` in [defaults] would reject all requests: {message}");
                 r.problems

@@ -1,6 +1,8 @@
 //! Checks changes to headers and query parameters.
 
 use super::{conditions::RouteInputs, header_name, report_case_duplicates};
+use crate::file::expression::place_of_read;
+use crate::file::expression::text_at;
 use crate::{
     HeaderEditValue, HeaderEdits, PathPattern, RequestVariable, ValueTemplate, ValueTemplatePart,
     file::{
@@ -89,7 +91,7 @@ pub(super) fn spare_values(
     of_requests
         .filter(|(_, value)| is_answered || matches!(value.value, OrExpression::Computed(_)))
         .chain(of_responses)
-        .map(|(_, value)| value.text_at())
+        .map(|(_, value)| text_at(value))
         .collect()
 }
 
@@ -252,7 +254,7 @@ pub(super) fn computed_value(
             .ineffective(
                 is_mistake,
                 codes::UNKNOWN_NAME,
-                written.place_of(read, r),
+                place_of_read(written, read, r),
                 message,
             )
             .help(help);

@@ -535,7 +535,7 @@ fn inline_limit(
 ) -> Option<Limit> {
     let parsed = match parse_inline_limit(text, &mut r.header_names) {
         Ok(parsed) => parsed,
-        Err(error) => return error.report(text.at, text, r),
+        Err(error) => return r.report(error, text.at, text),
     };
 
     for (part, range) in &parsed.key {

@@ -242,7 +242,7 @@ pub(super) fn check_route(route: &Route, table: &RouteTable, at: Span, r: &mut C
     }
     check_lookups_of_defaults(route, at, r);
 
-    let mut limits = route::with_inner_routes(route).flat_map(|route| &route.limits);
+    let mut limits = route.with_inner_routes().flat_map(|route| &route.limits);
     if let Some(limit) = limits.find(|it| it.when.as_ref().is_some_and(|it| it.reads_lookups())) {
         let message = format!(
             "`when` of limit `{}` reads a lookup, but lookups run after limits",
@@ -274,7 +274,7 @@ fn warn_of_missing_identity(
         _ => None,
     });
 
-    let mut routes = route::with_inner_routes(route);
+    let mut routes = route.with_inner_routes();
     if let Some(value) = of_identity
         && routes.all(|route| route.providers.is_empty())
     {

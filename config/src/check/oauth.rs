@@ -1,10 +1,7 @@
 //! Checks where callers' tokens are sent, which providers share the names of clients, and `account`
 //! of a route.
 
-use super::{
-    ConfigDefinitions,
-    route::{Conflict, with_inner_routes},
-};
+use super::{ConfigDefinitions, route::Conflict};
 use crate::{
     AccountPolicy, AuthMethod, AuthProvider, AuthRule, CacheSharing, ClientNames, LimitMode,
     OperatorRule, PathPattern, Route, ServiceConfig, TokenIssuer,
@@ -25,15 +22,16 @@ pub(super) fn check_route(
     known: &ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) {
-    if let Some(Conflict { message, help }) = with_inner_routes(route).find_map(contradiction) {
+    if let Some(Conflict { message, help }) = route.with_inner_routes().find_map(contradiction) {
         r.problems
             .error(codes::CONTRADICTION, at, message)
             .help(help);
-    } else if let Some(Conflict { message, help }) = with_inner_routes(route).find_map(leak) {
+    } else if let Some(Conflict { message, help }) = route.with_inner_routes().find_map(leak) {
         r.problems
             .error(codes::PASSED_SECRET, at, message)
             .help(help);
-    } else if let Some(Conflict { message, help }) = with_inner_routes(route).find_map(shared_cache)
+    } else if let Some(Conflict { message, help }) =
+        route.with_inner_routes().find_map(shared_cache)
     {
         // By `per`, the file says that these responses are the same for the callers that share them.
         r.problems
@@ -41,7 +39,10 @@ pub(super) fn check_route(
             .help(help);
     }
 
-    if let Some(open) = with_inner_routes(route).find(|route| is_open_without_token(route)) {
+    if let Some(open) = route
+        .with_inner_routes()
+        .find(|route| is_open_without_token(route))
+    {
         let message = format!(
             "route `{}` allows callers without a valid token, but they will receive 401 because \
              its service uses token exchange",
@@ -373,7 +374,7 @@ pub(super) fn check_shared_names(
     r: &mut ConfigReader<'_>,
 ) {
     let is_only_for_operators = |provider: &AuthProvider| {
-        let mut routes = routes.iter().flat_map(|route| with_inner_routes(route));
+        let mut routes = routes.iter().flat_map(|route| route.with_inner_routes());
         operators.iter().any(|rule| rule.auth == provider.name)
             && !routes.any(|route| route.has_provider(&provider.name))
     };

@@ -961,7 +961,7 @@ pub(super) fn required<'t, T>(
 fn header_name(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
     match r.header_names.parse(written) {
         Ok(header) => Some(header),
-        Err(error) => error.report(written.at, written, r),
+        Err(error) => r.report(error, written.at, written),
     }
 }
 

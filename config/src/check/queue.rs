@@ -410,7 +410,7 @@ fn stored_headers(
             }
             Ok(name) => headers.push(name),
             Err(error) => {
-                error.report::<()>(written.at, written, r);
+                r.report::<()>(error, written.at, written);
             }
         }
     }

@@ -284,10 +284,6 @@ fn are_providers_known(table: &RouteTable, known: &ConfigDefinitions) -> bool {
 }
 
 /// Returns the route, followed by those of its versions and operations.
-pub(super) fn with_inner_routes(route: &Route) -> impl Iterator<Item = &Route> {
-    std::iter::once(route).chain(route.inner_routes().map(Arc::as_ref))
-}
-
 /// Returns where an optional key is written.
 pub(super) fn span_of<T>(value: &Option<Spanned<T>>) -> Option<Span> {
     value.as_ref().map(|value| value.at)

@@ -3,9 +3,8 @@
 //!
 //! Everything else about a tunnel is checked as for a route.
 
-mod way_back;
-
 use super::{ConfigDefinitions, span_of};
+use crate::way_back::{Effect, OwnNode, WayBack};
 use crate::{
     AuthMethod, BalancePolicy, ClientAuth, EndpointProtocol, Expression, HostPattern, Input,
     KeyPart, Limit, ListenerConfig, NodeConfig, RequestVariable, Route, RouteAction, RoutingTable,
@@ -16,7 +15,6 @@ use crate::{
     source_text::{Span, Spanned},
 };
 use std::sync::Arc;
-use way_back::OwnNode;
 
 /// Returns the defaults that apply to a tunnel: those that decide who may connect. `process` is
 /// among them only if it is locked, and is then reported.
@@ -314,7 +312,9 @@ pub(super) fn check_listeners(
                     check_listener(draft, route, kind, listener, r);
                     check_acme(draft, listener, listeners, table, r);
                 }
-                own_node.check(draft, route, r);
+                for way in own_node.ways_back(route) {
+                    report_way_back(&way, draft.at, r);
+                }
             }
             None => report_if_taken(draft, own.map(|it| &***it), table, r),
         }
@@ -463,5 +463,23 @@ fn report_if_taken<'l>(
         r.problems
             .error(codes::UNREACHABLE_ROUTE, route.at, message)
             .help("give the tunnel or the route another host or listener");
+    }
+}
+
+/// Reports a service of a tunnel that leads to a listener of the node.
+fn report_way_back(way: &WayBack, at: Span, r: &mut ConfigReader<'_>) {
+    let help = match way.effect {
+        Effect::Loop => "point the endpoints at the actual upstream",
+        Effect::PassesRules | Effect::HidesCallers => {
+            "set `proxy_protocol` on the service and on that listener"
+        }
+    };
+
+    if way.effect == Effect::HidesCallers {
+        r.problems
+            .warning(codes::INACTIVE_SETTING, at, way.to_string())
+            .help(help);
+    } else {
+        report(at, way.to_string(), help, r);
     }
 }

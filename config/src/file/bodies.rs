@@ -6,6 +6,7 @@ mod json_files;
 mod schemas;
 
 pub(crate) use cost::{CostChoice, CostTable};
+pub use json_files::read_json_files;
 pub use schemas::{OpenApiChoice, compile_document};
 
 use super::{
@@ -160,7 +161,7 @@ impl ConfigValue for JsonPath {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        parse_json_path(text).map_or_else(|error| error.report(node.at, text, r), Some)
+        parse_json_path(text).map_or_else(|error| r.report(error, node.at, text), Some)
     }
 }
 
@@ -196,7 +197,7 @@ impl<T: ConfigValue> ByJsonPath<T> {
                 at: r.span(value.span()),
             };
             let Some(path) = parse_json_path(key.get_ref())
-                .map_or_else(|error| error.report(at, key.get_ref(), r), Some)
+                .map_or_else(|error| r.report(error, at, key.get_ref()), Some)
             else {
                 continue;
             };

@@ -1,7 +1,6 @@
 //! The table `[cluster]`, and its values: names and addresses.
 
 use super::{
-    endpoint::{LookupName, is_host},
     reader::{ConfigReader, ConfigValue, TomlNode},
     reference::{ExternalText, InputFile},
     section::section,
@@ -158,38 +157,6 @@ impl ConfigValue for AdvertisedAddress {
 /// An address at which other nodes may be found.
 #[derive(Clone, Debug)]
 pub(crate) struct SeedAddressValue(pub(crate) SeedAddress);
-
-impl SeedAddress {
-    /// Parses an entry of `join`. `Display` writes the same form.
-    pub fn parse(text: &str) -> Option<Self> {
-        if let Some(name) = text.strip_prefix("srv:") {
-            return LookupName::is_valid(name).then(|| Self::Srv { name: name.into() });
-        }
-
-        let (dns, rest) = text
-            .strip_prefix("dns:")
-            .map_or((false, text), |rest| (true, rest));
-        let (host, digits) = rest.rsplit_once(':')?;
-        let port = digits
-            .parse::<u16>()
-            .ok()
-            .filter(|port| *port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()))?;
-
-        if dns {
-            return LookupName::is_valid(host).then(|| Self::Dns {
-                name: host.into(),
-                port,
-            });
-        }
-
-        let bracketed = host.starts_with('[') && host.ends_with(']');
-        let usable = is_host(host) && (bracketed || !host.contains(':'));
-        usable.then(|| Self::Host {
-            host: host.trim_start_matches('[').trim_end_matches(']').into(),
-            port,
-        })
-    }
-}
 
 impl ConfigValue for SeedAddressValue {
     fn schema() -> ValueSchema {

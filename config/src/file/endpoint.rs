@@ -6,8 +6,9 @@ use super::{
     reader::{ConfigReader, ConfigValue, TomlNode},
     value_schema::{TextSchema, ValueSchema},
 };
+use crate::hosts::{is_endpoint_host, is_lookup_name};
 use crate::{
-    KubernetesService, KubernetesServicePort, allowances::NodeIdentity, pattern, problem::codes,
+    KubernetesService, KubernetesServicePort, allowances::NodeIdentity, problem::codes,
     source_text::Spanned,
 };
 use http::HeaderValue;
@@ -104,7 +105,7 @@ impl EndpointUrl {
         if port == 0 {
             return Err((0..text.len(), "add the port, as in tcp://10.0.0.5:5432"));
         }
-        if !is_host(host) {
+        if !is_endpoint_host(host) {
             return Err((
                 at..at + host.len(),
                 "the host must be a DNS name, an IPv4 address, or an IPv6 address in brackets",
@@ -354,41 +355,13 @@ pub(crate) fn is_authority(text: &str) -> bool {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
         _ => (text, None),
     };
-    is_host(host) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0))
-}
-
-/// Returns whether a string is a host name, which may end with a dot, an IPv4 address, or an IPv6
-/// address in brackets.
-pub(super) fn is_host(text: &str) -> bool {
-    match text.strip_prefix('[') {
-        Some(inner) => inner
-            .strip_suffix(']')
-            .is_some_and(|inner| inner.parse::<std::net::Ipv6Addr>().is_ok()),
-        None => pattern::is_host(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase()),
-    }
+    is_endpoint_host(host) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
 /// A name to look up in DNS. Unlike host names, it may contain underscores, as names of SRV records
 /// do.
 #[derive(Clone, Debug)]
 pub(crate) struct LookupName(pub(crate) Arc<str>);
-
-impl LookupName {
-    pub(super) fn is_valid(text: &str) -> bool {
-        let label = |label: &str| {
-            (1..=63).contains(&label.len())
-                && label
-                    .bytes()
-                    .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
-                && !label.starts_with('-')
-                && !label.ends_with('-')
-        };
-
-        // A trailing dot means that no search list applies.
-        let name = text.strip_suffix('.').unwrap_or(text);
-        name.len() <= 253 && name.split('.').all(label)
-    }
-}
 
 impl ConfigValue for LookupName {
     fn schema() -> ValueSchema {
@@ -399,7 +372,7 @@ impl ConfigValue for LookupName {
         let text = r.text(node, &Self::schema())?;
         let help = if text.parse::<std::net::IpAddr>().is_ok() {
             "IP addresses need no DNS lookup; list them in `endpoints`"
-        } else if Self::is_valid(text) {
+        } else if is_lookup_name(text) {
             return Some(Self(text.to_ascii_lowercase().into()));
         } else {
             "use a DNS name such as \"orders.shop.internal\", without a scheme or port"
@@ -428,7 +401,7 @@ impl ConfigValue for ServerName {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        if !is_host(text) {
+        if !is_endpoint_host(text) {
             r.problems
                 .error(codes::BAD_HOST, node.at, format!("invalid host `{text}`"))
                 .help("use a host name such as \"shop.example.com\"");
@@ -451,7 +424,7 @@ mod tests {
     #[test]
     fn a_name_to_look_up_consists_of_dns_labels() {
         let check =
-            |text: &str, expected: bool| assert_eq!(LookupName::is_valid(text), expected, "{text}");
+            |text: &str, expected: bool| assert_eq!(is_lookup_name(text), expected, "{text}");
         check("orders", true);
         check("orders.shop.internal", true);
         check("orders.shop.internal.", true);

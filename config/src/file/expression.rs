@@ -27,10 +27,14 @@ pub(crate) struct WrittenExpression<const IS_CONDITION: bool> {
 
 pub(crate) type ConditionText = WrittenExpression<true>;
 
-impl<const IS_CONDITION: bool> Spanned<WrittenExpression<IS_CONDITION>> {
-    pub(crate) fn place_of(&self, read: &crate::InputRead, r: &ConfigReader<'_>) -> Span {
-        r.texts.subspan(self.at, &self.text, read.range.clone())
-    }
+/// Returns where an expression reads one of its inputs.
+pub(crate) fn place_of_read<const IS_CONDITION: bool>(
+    written: &Spanned<WrittenExpression<IS_CONDITION>>,
+    read: &crate::InputRead,
+    r: &ConfigReader<'_>,
+) -> Span {
+    r.texts
+        .subspan(written.at, &written.text, read.range.clone())
 }
 
 impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
@@ -62,7 +66,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
                 if error.code == codes::SECRET_IN_FILE {
                     r.texts.mark_secret(node.at);
                 }
-                return error.report(node.at, text, r);
+                return r.report(error, node.at, text);
             }
         };
 
@@ -100,12 +104,12 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
                 continue;
             };
             r.header_names.read_of_request(sent);
-            let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else {
+            let (SentValue::Header(name), at) = (sent, place_of_read(&written, read, r)) else {
                 continue;
             };
 
             if let Err(error) = r.header_names.parse(name) {
-                error.report::<()>(at, "", r);
+                r.report::<()>(error, at, "");
             } else if is_identity_header(name) {
                 let message = format!(
                     "the `{name}` header is never present, because shoal strips it from incoming \
@@ -164,21 +168,20 @@ pub(crate) enum OrExpression<T> {
 pub(crate) type HeaderText = OrExpression<ExternalText>;
 pub(crate) type ParameterText = OrExpression<SharedStr>;
 
-impl<T> Spanned<OrExpression<T>> {
+impl<T> OrExpression<T> {
     pub(crate) fn computed(&self) -> Option<&Expression> {
-        match &self.value {
-            OrExpression::Computed(written) => Some(&written.expression),
-            OrExpression::Written(_) => None,
+        match self {
+            Self::Computed(written) => Some(&written.expression),
+            Self::Written(_) => None,
         }
     }
+}
 
-    /// Returns the location of the string itself, which may come from a variable.
-    pub(crate) fn text_at(&self) -> Span {
-        if let OrExpression::Computed(written) = &self.value {
-            written.at
-        } else {
-            self.at
-        }
+/// Returns the location of the string itself, which may come from a variable.
+pub(crate) fn text_at<T>(value: &Spanned<OrExpression<T>>) -> Span {
+    match &value.value {
+        OrExpression::Computed(written) => written.at,
+        OrExpression::Written(_) => value.at,
     }
 }
 

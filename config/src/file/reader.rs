@@ -792,13 +792,13 @@ type ReadKey<'a> = &'a mut dyn FnMut(TomlNode<'_>, &mut ConfigReader<'_>) -> boo
 /// Text that is shared instead of copied.
 pub(crate) type SharedStr = Arc<str>;
 
-impl PatternError {
-    /// Reports this error of the string `text`, which is written at `at`. Always returns `None`.
-    pub(crate) fn report<T>(self, at: Span, text: &str, r: &mut ConfigReader<'_>) -> Option<T> {
-        let at = r.texts.subspan(at, text, self.range);
-        r.problems
-            .error(self.code, at, self.message)
-            .help(self.help);
+impl ConfigReader<'_> {
+    /// Reports an error of the string `text`, which is written at `at`. Always returns `None`.
+    pub(crate) fn report<T>(&mut self, error: PatternError, at: Span, text: &str) -> Option<T> {
+        let at = self.texts.subspan(at, text, error.range);
+        self.problems
+            .error(error.code, at, error.message)
+            .help(error.help);
         None
     }
 }

@@ -225,7 +225,7 @@ impl ConfigValue for SingleMatch {
                 parsed,
                 list: Vec::new(),
             })),
-            Err(error) => error.report(node.at, text, r),
+            Err(error) => r.report(error, node.at, text),
         }
     }
 }
@@ -292,7 +292,7 @@ impl ConfigValue for PathTemplateText {
                     template: written.template,
                 })
             }
-            Err(error) => error.report(node.at, text, r),
+            Err(error) => r.report(error, node.at, text),
         }
     }
 }
@@ -366,7 +366,7 @@ impl ConfigValue for RedirectTarget {
             }
             Err(mut error) => {
                 error.range = error.range.start + offset..error.range.end + offset;
-                error.report(node.at, text, r)
+                r.report(error, node.at, text)
             }
         }
     }
@@ -409,7 +409,7 @@ impl ConfigValue for PathPrefix {
                     .help("use `path` to replace the whole path");
                 None
             }
-            Err(error) => error.report(node.at, text, r),
+            Err(error) => r.report(error, node.at, text),
         }
     }
 }

@@ -484,7 +484,7 @@ impl ConfigValue for KeyPart {
         let text = r.text(node, &Self::schema())?;
         match parse_key_part(text, &mut r.header_names) {
             Ok(part) => Some(part),
-            Err(error) => error.report(node.at, text, r),
+            Err(error) => r.report(error, node.at, text),
         }
     }
 }

@@ -137,7 +137,7 @@ impl Expanded {
 
     pub(super) fn of_text(text: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let pieces =
-            expansion::parse(text).map_or_else(|error| error.report(text.at, text, r), Some)?;
+            expansion::parse(text).map_or_else(|error| r.report(error, text.at, text), Some)?;
         let mut expanded = Self::new();
         let mut is_whole = true;
         for piece in pieces {

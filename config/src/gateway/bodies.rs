@@ -190,6 +190,11 @@ impl Route {
         versions.chain(with_operations.flat_map(Self::operation_routes))
     }
 
+    /// Returns this route, and then its [`Self::inner_routes`].
+    pub fn with_inner_routes(&self) -> impl Iterator<Item = &Route> {
+        std::iter::once(self).chain(self.inner_routes().map(Arc::as_ref))
+    }
+
     /// Whether the route or one of its versions or operations caches responses.
     pub fn has_cache(&self) -> bool {
         self.cache.is_some() || self.inner_routes().any(|inner| inner.cache.is_some())

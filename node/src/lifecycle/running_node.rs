@@ -17,10 +17,10 @@ use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc;
 
 pub struct RunningNode {
-    pub(crate) node: Arc<Node>,
+    pub node: Arc<Node>,
     /// Keeps the admin API's state alive: other members read from it, even if the node has no
     /// admin listener.
-    pub(crate) admin_state: Arc<AdminState>,
+    pub admin_state: Arc<AdminState>,
     pub(super) switch: Arc<ConfigurationSwitch>,
     pub(crate) admin_token: Secret,
     pub(crate) tasks: NodeTasks,

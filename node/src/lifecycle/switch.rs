@@ -130,9 +130,15 @@ impl ConfigurationSwitch {
         let [served, draft] = [self.base(), draft.clone()];
         offload(&*self.node.world, move || {
             let earlier = node.snapshot.load().reporting.bans.trial.load_full();
+            let stored = earlier.map_or(served, |earlier| earlier.stored().clone());
+            let diff = config::diff(&stored, &draft);
+            let routes = diff.affected_routes(&draft).into_iter();
+            let routes = routes.flat_map(|route| draft.routes.with_id(route.id.as_str()));
+
             Arc::new(TrialBans::new(
-                earlier.as_deref(),
-                [&served, &draft],
+                stored,
+                routes,
+                [&diff.bans.added[..], &diff.bans.changed].concat(),
                 node.requests.bans.clone(),
                 &*node.world,
             ))

@@ -343,7 +343,7 @@ fn header_names(
         match r.header_names.parse(name) {
             Ok(header) => names.push(header),
             Err(error) => {
-                error.report::<()>(name.at, name, r);
+                r.report::<()>(error, name.at, name);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Checks `fallback` of a route or an operation: the services that get a request if the route's own
 //! service fails.
 
-use super::{Conflict, passed_secrets::passed_secret, with_inner_routes};
+use super::{Conflict, passed_secrets::passed_secret};
 use crate::{
     Fallback, PathPattern, RequestRewrite, Route, RouteAction,
     check::{ConfigDefinitions, bodies},
@@ -62,7 +62,8 @@ pub(in crate::check) fn read(
 /// Reports settings that keep `fallback` from working on a fully built route, or on one of its API
 /// versions and operations. `at` is the location of the route's `match`.
 pub(in crate::check) fn check(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
-    let with_fallbacks: Vec<_> = with_inner_routes(route)
+    let with_fallbacks: Vec<_> = route
+        .with_inner_routes()
         .filter(|route| !route.fallbacks().is_empty())
         .collect();
     if let Some(Conflict { message, help }) = with_fallbacks.iter().copied().find_map(conflict) {

@@ -3,7 +3,6 @@
 //! With `request.path = "/users/{claim.sub}"`, for example, each caller reaches only its own data.
 //! These checks find settings with which one caller could get the path of another.
 
-use super::with_inner_routes;
 use crate::{
     AuthMethod, AuthProvider, AuthRule, ClientNames, LimitMode, OTHER_OPERATIONS, PathPattern,
     PathTemplate, PathTemplatePart, RequestRewrite, Route, ValueTemplatePart,
@@ -118,7 +117,10 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
 /// Reports a query parameter in the path of a route whose body names the operation. The parameter
 /// could name another one, such as another model, for an endpoint that reads it from the path.
 pub(super) fn check_query_in_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
-    for inner in with_inner_routes(route).filter(|inner| inner.is_selected_by_body()) {
+    for inner in route
+        .with_inner_routes()
+        .filter(|inner| inner.is_selected_by_body())
+    {
         let of_fallbacks = inner.fallbacks().iter().map(|fallback| &fallback.request);
         let mut values = of_fallbacks
             .chain([&*inner.request])
@@ -147,7 +149,8 @@ pub(super) fn check_paths_and_providers(
     warn_of_replaced_path(route, at, r);
 
     // An operation of an OpenAPI document may have other providers than its route.
-    let innermost = with_inner_routes(route)
+    let innermost = route
+        .with_inner_routes()
         .filter(|route| route.operations.is_none() && route.versions.is_none());
     let before = r.problems.count();
     for route in innermost {
@@ -215,7 +218,7 @@ fn check_providers_of(
 /// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the
 /// route's callers apart, such as `/v2/orders` on a route with `/users/{claim.sub}/orders`.
 fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
-    for inner in with_inner_routes(route) {
+    for inner in route.with_inner_routes() {
         let mut values = route
             .request
             .identity_in_path()

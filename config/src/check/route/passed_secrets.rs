@@ -1,7 +1,6 @@
 //! Finds secrets that are meant for a route's own service, and that another of its destinations
 //! would get.
 
-use super::with_inner_routes;
 use crate::{
     HeaderEditValue, JsonPath, JsonSetValue, KEY_HEADERS, RequestRewrite, Route, ServiceName,
     file::{ConfigReader, RequestTable, RouteTable},
@@ -18,7 +17,7 @@ pub(super) fn check(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigR
         return;
     }
 
-    if let Some(message) = with_inner_routes(route).find_map(mirrored_secret) {
+    if let Some(message) = route.with_inner_routes().find_map(mirrored_secret) {
         let help = "set it on the route's service instead, as in `credentials = { type = \"header\", \
                     name = \"api-key\", value = { env = \"NAME\" } }`, or write a value that is no \
                     secret into the file";
@@ -40,7 +39,9 @@ pub(super) fn check(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigR
 /// has made for another service.
 fn passed_secret_path(route: &Route, table: &RouteTable, r: &ConfigReader<'_>) -> Option<String> {
     if has_secret_path(&table.request, r)
-        && let Some(message) = with_inner_routes(route).find_map(|inner| passed_path(route, inner))
+        && let Some(message) = route
+            .with_inner_routes()
+            .find_map(|inner| passed_path(route, inner))
     {
         return Some(message);
     }

@@ -1,6 +1,7 @@
 //! Checks `request` and `response` of a route, a version, an operation or a fallback.
 
 use super::identity;
+use crate::file::expression::text_at;
 use crate::{
     PathPattern, PathRewrite, RequestRewrite, ResponseRewrite,
     check::{
@@ -99,7 +100,7 @@ pub(in crate::check) fn set_parameters(
         // A signature is a secret, and a value from the environment or a file may be one.
         let is_signed =
             matches!(&value.value, OrExpression::Computed(it) if it.expression.has_keys());
-        if is_signed || r.texts.is_external(value.text_at()) {
+        if is_signed || r.texts.is_external(text_at(value)) {
             request.query_masked.push(Arc::clone(&name));
         }
 

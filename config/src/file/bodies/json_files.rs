@@ -21,70 +21,68 @@ const FILES_MAX: usize = 5000;
 
 const FILE_SIZE_MAX: usize = 128 << 20;
 
-impl JsonFiles {
-    /// Reads the file that the configuration names as `written` at `at`, with all files that it
-    /// refers to. Returns `None` after an error, and if files are not available to this check.
-    pub fn read(written: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let main = without_dots(Path::new(written));
-        let path = r.resolve_public(written, at)?;
-        let content = r.read_if_available(&path, at)?;
-        let first = parse(&path, &content, at, r)?;
-        let mut waiting: Vec<_> = first
-            .references
-            .iter()
-            .map(|name| beside(&main, name))
-            .collect();
+/// Reads the file that the configuration names as `written` at `at`, with all files that it
+/// refers to. Returns `None` after an error, and if files are not available to this check.
+pub fn read_json_files(written: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<JsonFiles> {
+    let main = without_dots(Path::new(written));
+    let path = r.resolve_public(written, at)?;
+    let content = r.read_if_available(&path, at)?;
+    let first = parse(&path, &content, at, r)?;
+    let mut waiting: Vec<_> = first
+        .references
+        .iter()
+        .map(|name| beside(&main, name))
+        .collect();
 
-        let mut files = BTreeMap::from([(main.clone(), Ok(first))]);
-        while let Some(name) = waiting.pop() {
-            if files.contains_key(&name) {
-                continue;
-            }
-
-            if files.len() == FILES_MAX {
-                let message = format!("`{written}` references more than {FILES_MAX} files");
-                r.problems
-                    .error(codes::OUT_OF_RANGE, at, message)
-                    .help("bundle the referenced files into one");
-                return None;
-            }
-
-            let travelling = r.relative_public_paths.len();
-            let path = r.resolve_public(&name.to_string_lossy(), at)?;
-            r.refer_to(&path);
-
-            let file = match r.read(&path) {
-                Ok(content) => {
-                    r.keep_text(&path, &content, at);
-                    Ok(parse(&path, &content, at, r)?)
-                }
-                Err(error) => {
-                    r.relative_public_paths.truncate(travelling);
-                    Err(io_error_text(&error))
-                }
-            };
-
-            waiting.extend(
-                file.iter()
-                    .flat_map(|file| &file.references)
-                    .map(|next| beside(&name, next)),
-            );
-            files.insert(name, file);
+    let mut files = BTreeMap::from([(main.clone(), Ok(first))]);
+    while let Some(name) = waiting.pop() {
+        if files.contains_key(&name) {
+            continue;
         }
 
-        let parts: Vec<_> = files
-            .iter()
-            .map(|(name, file)| format!("{name:?} {:?}", file.as_ref().ok().map(|it| it.hash)))
-            .collect();
-        let hash = hash(
-            parts
-                .iter()
-                .map(String::as_bytes)
-                .chain([written.as_bytes()]),
-        );
+        if files.len() == FILES_MAX {
+            let message = format!("`{written}` references more than {FILES_MAX} files");
+            r.problems
+                .error(codes::OUT_OF_RANGE, at, message)
+                .help("bundle the referenced files into one");
+            return None;
+        }
 
-        Some(Self { main, files, hash })
+        let travelling = r.relative_public_paths.len();
+        let path = r.resolve_public(&name.to_string_lossy(), at)?;
+        r.refer_to(&path);
+
+        let file = match r.read(&path) {
+            Ok(content) => {
+                r.keep_text(&path, &content, at);
+                Ok(parse(&path, &content, at, r)?)
+            }
+            Err(error) => {
+                r.relative_public_paths.truncate(travelling);
+                Err(io_error_text(&error))
+            }
+        };
+
+        waiting.extend(
+            file.iter()
+                .flat_map(|file| &file.references)
+                .map(|next| beside(&name, next)),
+        );
+        files.insert(name, file);
     }
+
+    let parts: Vec<_> = files
+        .iter()
+        .map(|(name, file)| format!("{name:?} {:?}", file.as_ref().ok().map(|it| it.hash)))
+        .collect();
+    let hash = hash(
+        parts
+            .iter()
+            .map(String::as_bytes)
+            .chain([written.as_bytes()]),
+    );
+
+    Some(JsonFiles { main, files, hash })
 }
 
 fn parse(

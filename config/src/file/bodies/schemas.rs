@@ -82,7 +82,7 @@ impl ConfigValue for NamedFiles {
         let written = r.text(node, &Self::schema())?;
         Some(Self(
             written.into(),
-            Arc::new(JsonFiles::read(written, node.at, r)?),
+            Arc::new(super::read_json_files(written, node.at, r)?),
         ))
     }
 }

@@ -269,7 +269,7 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
     let header = r
         .header_names
         .parse(name)
-        .map_or_else(|error| error.report(name.at, name, r), Some)?;
+        .map_or_else(|error| r.report(error, name.at, name), Some)?;
 
     if [
         "content-length",

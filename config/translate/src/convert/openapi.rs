@@ -9,10 +9,13 @@ use config::{
     ApiDocument, ApiOperation, ConfigProblem, ConfigSource, DocumentRules, ParameterPlace,
     bodies::{
         WrittenOperation,
-        json_files::{JsonFiles, Located},
+        json_files::Located,
         server_urls, split_url, written_operations,
     },
-    file::{ConfigReader, bodies::compile_document},
+    file::{
+        ConfigReader,
+        bodies::{compile_document, read_json_files},
+    },
     names::route_id_from_match,
     pattern::parse_match,
     source_text::Span,
@@ -57,7 +60,7 @@ pub fn convert_openapi(
     let span = Span::new(reader.texts.add(Path::new(""), file.into()), 0..file.len());
     let rules = DocumentRules::default();
 
-    if let Some(files) = JsonFiles::read(file, span, &mut reader)
+    if let Some(files) = read_json_files(file, span, &mut reader)
         && let Some(document) = compile_document(file, &files, &rules, span, &mut reader)
     {
         let conversion = Conversion {

@@ -14,6 +14,7 @@ use super::{
     tls_policy,
     translator::{Outcome, Translated},
 };
+use config::shared_definitions::SharedDefinitions;
 use config::{ObjectSettings, ObjectsConfig};
 use serde_json::{Value, json};
 use std::{
@@ -118,7 +119,7 @@ impl Translator {
             host,
             settings: &config.settings,
             shared: None,
-            any_shared: &config.shared,
+            any_shared: SharedDefinitions::from_config(config),
             shared_stamp: 0,
             parents: &self.gateways.parents,
             hosts: &self.hosts,

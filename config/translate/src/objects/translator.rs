@@ -17,6 +17,7 @@ use super::{
     tenants::Selection,
     tls_policy::PolicyUse,
 };
+use config::shared_definitions::SharedDefinitions;
 use config::{
     CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, ObjectSettings,
     ObjectsConfig, Route, documents::ObjectFiles,
@@ -284,8 +285,8 @@ impl Translator {
             store,
             host,
             settings: &config.settings,
-            shared: knows_shared.then_some(&*config.shared),
-            any_shared: &config.shared,
+            shared: knows_shared.then_some(SharedDefinitions::from_config(config)),
+            any_shared: SharedDefinitions::from_config(config),
             shared_stamp: self.shared_stamp,
             // The parents of routes are known only when the Gateways are translated.
             parents: &HashMap::new(),

@@ -22,7 +22,7 @@ use cluster::{
     log::{LogArea, LogLevel, NodeLog},
     offload,
 };
-use config::{OsSource, VaultSecret, key_vault_access};
+use config::{ConfigSource, KeyVaultAccess, OsSource, VaultSecret};
 use std::{
     collections::HashMap,
     fmt, io,
@@ -40,6 +40,9 @@ const ATTEMPTS_MAX: usize = 3;
 /// The refresh interval of secrets while `[key_vault]` cannot be read.
 const REFRESH_DEFAULT: Duration = Duration::from_secs(60);
 
+/// Reads `[key_vault]` from the node's file. `None` if the file has errors there.
+pub type ReadSettings = fn(&Path, &dyn ConfigSource) -> Option<KeyVaultAccess>;
+
 /// Fetches, caches and refreshes the Azure Key Vault secrets that this process uses.
 pub struct KeyVault {
     /// The network, clock and disk for requests to Key Vault. This disk reads only local files and
@@ -47,6 +50,7 @@ pub struct KeyVault {
     /// a vault.
     world: RealWorld,
     environment: Arc<HashMap<String, String>>,
+    read_settings: ReadSettings,
     secrets: Mutex<Secrets>,
     /// A lock that is held while secrets are fetched from Azure Key Vault.
     asking: Mutex<Asking>,
@@ -64,10 +68,15 @@ struct Asking {
 }
 
 impl KeyVault {
-    pub fn new(environment: Arc<HashMap<String, String>>, log: NodeLog) -> Self {
+    pub fn new(
+        environment: Arc<HashMap<String, String>>,
+        read_settings: ReadSettings,
+        log: NodeLog,
+    ) -> Self {
         Self {
             world: RealWorld::new().with_log(log),
             environment,
+            read_settings,
             secrets: Mutex::default(),
             asking: Mutex::default(),
         }
@@ -210,7 +219,7 @@ impl KeyVault {
         if let Some(access) = asking
             .own_file
             .as_deref()
-            .and_then(|file| key_vault_access(file, &source))
+            .and_then(|file| (self.read_settings)(file, &source))
         {
             asking.state_dir = asking.state_dir.take().or(access.state_dir.clone());
             if asking

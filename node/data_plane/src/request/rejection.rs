@@ -2,7 +2,7 @@
 //!
 //! [`ErrorCode`] lists and explains the error codes.
 
-mod account_refusal;
+pub(crate) mod account_refusal;
 mod body_fault;
 pub(super) mod call_error;
 pub(super) mod client_form;
@@ -322,7 +322,7 @@ impl Rejection {
             Self::NotExchanged => {
                 "this route requires a token that is eligible for token exchange at the issuer"
             }
-            Self::Account(why) => why.detail(),
+            Self::Account(why) => account_refusal::detail(*why),
             Self::File(why) => why.detail(),
             Self::Login(why) => why.detail(),
             Self::Queue(why) => queue_refusal::detail(*why),

@@ -4,7 +4,10 @@
 //! The keys are public and used for nothing else.
 
 use super::peers::handle_peer_request;
-use crate::{RunningNode, admin::exchange::reply::ReplyContext};
+use crate::{
+    admin::{AdminState, exchange::reply::ReplyContext},
+    node::Node,
+};
 use bytes::Bytes;
 use cluster::{
     BoxFuture, World,
@@ -228,8 +231,12 @@ pub async fn send_verdict(
 
 /// Returns the status of the response to another node's admin API request. `None` if the handler
 /// asks all members in turn, which it must not do for a peer.
-pub async fn peer_request_status(running: &RunningNode, path: &str, query: &str) -> Option<u16> {
-    let node = &running.node;
+pub async fn peer_request_status(
+    node: &Arc<Node>,
+    state: &AdminState,
+    path: &str,
+    query: &str,
+) -> Option<u16> {
     let own_api = Arc::new(WatchedApi::default());
     let context = ReplyContext {
         node: node.clone(),
@@ -237,13 +244,7 @@ pub async fn peer_request_status(running: &RunningNode, path: &str, query: &str)
         request_id: RequestId::new(node.world.wall_time(), [0, 0]),
     };
 
-    let response = handle_peer_request(
-        path,
-        query,
-        &running.admin_state,
-        node.world.now(),
-        "fuzzed",
-    );
+    let response = handle_peer_request(path, query, state, node.world.now(), "fuzzed");
     let status = response.complete(&context).await.status();
     (!own_api.was_asked.load(Relaxed)).then_some(status.as_u16())
 }

@@ -60,8 +60,12 @@ impl OfflineNode {
 
     /// See [`fuzzing::peer_request_status`].
     pub(super) fn peer_request_status(&self, path: &str, query: &str) -> Option<u16> {
-        self.runtime
-            .block_on(fuzzing::peer_request_status(&self.running, path, query))
+        self.runtime.block_on(fuzzing::peer_request_status(
+            &self.running.node,
+            &self.running.admin_state,
+            path,
+            query,
+        ))
     }
 }
 

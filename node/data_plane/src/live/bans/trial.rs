@@ -28,20 +28,15 @@ pub(crate) enum StruckAt<'a> {
 }
 
 impl TrialBans {
-    /// Creates a separate ban table for the trial of the configuration `draft`. `earlier` is the
-    /// trial table of `served`, the configuration that `draft` replaces. Slow with many routes.
-    pub fn new(
-        earlier: Option<&Self>,
-        [served, draft]: [&Arc<GatewayConfig>; 2],
+    /// Creates a separate ban table for the trial of a draft, which changes these routes and ban
+    /// rules of `stored`.
+    pub fn new<'a>(
+        stored: Arc<GatewayConfig>,
+        routes: impl Iterator<Item = &'a Arc<Route>>,
+        rules: Vec<Arc<str>>,
         others: Arc<Bans>,
         world: &dyn World,
     ) -> Self {
-        let stored = earlier.map_or(served, |earlier| &earlier.stored).clone();
-        let diff = config::diff(&stored, draft);
-        let routes = diff
-            .affected_routes(draft)
-            .into_iter()
-            .flat_map(|route| draft.routes.with_id(route.id.as_str()));
         let routes = routes
             .flat_map(|route| [route].into_iter().chain(route.inner_routes()))
             .map(|route| route.id.clone())
@@ -53,10 +48,14 @@ impl TrialBans {
         Self {
             stored,
             routes,
-            rules: [diff.bans.added, diff.bans.changed].concat(),
+            rules,
             own,
             others,
         }
+    }
+
+    pub fn stored(&self) -> &Arc<GatewayConfig> {
+        &self.stored
     }
 
     /// Whether the draft configuration may have caused a response that counts towards a ban.

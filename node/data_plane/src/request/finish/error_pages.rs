@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use config::{ErrorPage, ErrorPages, HeaderEditValue, RequestVariable, ValueTemplatePart, percent};
-use config::{HeaderEdits, own_pages::is_protected_header};
+use config::{HeaderEdits, is_protected_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
 /// Builds the response for a rejected request that is not gRPC, with the configured error page if

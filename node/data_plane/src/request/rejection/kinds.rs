@@ -385,7 +385,7 @@ impl Rejection {
                 "cannot exchange token for the service",
                 GrpcCode::PermissionDenied,
             ),
-            Self::Account(why) => why.kind(),
+            Self::Account(why) => super::account_refusal::kind(*why),
             Self::File(why) => why.kind(),
             Self::Login(why) => why.kind(),
             Self::Queue(why) => queue_refusal::kind(*why),

@@ -3,6 +3,7 @@
 
 use super::ChangeResult;
 use crate::records::clients::accounts::AccountRefusal;
+use crate::request::rejection::account_refusal;
 use api::clients::keys::CreatedApiKey;
 use config::AccountPolicy;
 use serde_json::Value;
@@ -109,7 +110,7 @@ fn notice(
         (Some(Err(why)), _) | (None, Err(why)) => {
             format!(
                 "<p role=\"alert\">The request failed: {}.</p>",
-                escaped(why.detail())
+                escaped(account_refusal::detail(*why))
             )
         }
         (None, Ok(_)) => String::new(),

@@ -4,13 +4,10 @@
 //! `check` asks for the endpoints whose address it knows. The node asks again before each
 //! connection, when names are resolved and the addresses of its machine are known.
 
-use super::report;
 use crate::{
     GatewayConfig, Input, ListenerConfig, ListenerName, NetworkRules, NodeConfig, RequestVariable,
     Route, RoutingTable, ServiceConfig, ServiceName,
-    check::{loops, overlap::RouteDraft, route::with_inner_routes},
-    file::ConfigReader,
-    problem::codes,
+    own_addresses::{arrives_at, reaches_socket_of},
 };
 use ipnet::IpNet;
 use std::{
@@ -24,11 +21,11 @@ use std::{
 pub struct WayBack {
     service: ServiceName,
     listener: ListenerName,
-    effect: Effect,
+    pub(crate) effect: Effect,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Effect {
+pub(crate) enum Effect {
     Loop,
     PassesRules,
     HidesCallers,
@@ -54,10 +51,10 @@ impl fmt::Display for WayBack {
 }
 
 /// The parts of a configuration that decide what becomes of a connection to the node.
-pub(super) struct OwnNode<'g> {
-    pub(super) listeners: Vec<&'g Arc<ListenerConfig>>,
-    pub(super) table: &'g RoutingTable,
-    pub(super) node: &'g NodeConfig,
+pub(crate) struct OwnNode<'g> {
+    pub(crate) listeners: Vec<&'g Arc<ListenerConfig>>,
+    pub(crate) table: &'g RoutingTable,
+    pub(crate) node: &'g NodeConfig,
 }
 
 impl GatewayConfig {
@@ -70,8 +67,7 @@ impl GatewayConfig {
         is_of_machine: &dyn Fn(SocketAddr) -> bool,
     ) -> Result<(), WayBack> {
         let mut listeners = self.listeners.iter();
-        let Some(target) = listeners.find(|it| loops::arrives_at(address, it, is_of_machine))
-        else {
+        let Some(target) = listeners.find(|it| arrives_at(address, it, is_of_machine)) else {
             return Ok(());
         };
         let Some(service) = self.services.iter().find(|it| it.name == *service) else {
@@ -91,30 +87,17 @@ impl GatewayConfig {
 }
 
 impl OwnNode<'_> {
-    /// Reports the services of a tunnel that lead to a listener of the node.
-    pub(super) fn check(&self, draft: &RouteDraft, tunnel: &Route, r: &mut ConfigReader<'_>) {
+    /// Returns the ways from the services of a tunnel to the listeners of the node, as far as their
+    /// addresses are known without DNS.
+    pub(crate) fn ways_back(&self, tunnel: &Route) -> Vec<WayBack> {
+        let mut ways = Vec::new();
         for service in tunnel.sides() {
             let targets = self.listeners.iter();
-            let targets = targets.filter(|target| loops::reaches_socket_of(service, target));
-
-            for way in targets.filter_map(|target| self.way_back(service, target, None)) {
-                let message = way.to_string();
-                let help = match way.effect {
-                    Effect::Loop => "point the endpoints at the actual upstream",
-                    Effect::PassesRules | Effect::HidesCallers => {
-                        "set `proxy_protocol` on the service and on that listener"
-                    }
-                };
-
-                if way.effect == Effect::HidesCallers {
-                    r.problems
-                        .warning(codes::INACTIVE_SETTING, draft.at, message)
-                        .help(help);
-                } else {
-                    report(draft.at, message, help, r);
-                }
-            }
+            let targets = targets.filter(|target| reaches_socket_of(service, target));
+            ways.extend(targets.filter_map(|target| self.way_back(service, target, None)));
         }
+
+        ways
     }
 
     /// Returns what is wrong with relaying to `target` by `service`. `source` is the address that
@@ -156,9 +139,7 @@ impl OwnNode<'_> {
                 }
 
                 for listener in &self.listeners {
-                    if loops::reaches_socket_of(onward, listener)
-                        && !reached.contains(&&listener.name)
-                    {
+                    if reaches_socket_of(onward, listener) && !reached.contains(&&listener.name) {
                         reached.push(&listener.name);
                     }
                 }
@@ -186,7 +167,8 @@ impl OwnNode<'_> {
             named.is_empty() || named.contains(&target.name)
         };
         let mut routes = self.table.iter().filter(is_served);
-        routes.any(|route| passes_address_on(route) || with_inner_routes(route).any(judges_address))
+        routes
+            .any(|route| passes_address_on(route) || route.with_inner_routes().any(judges_address))
     }
 }
 

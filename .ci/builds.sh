@@ -69,7 +69,7 @@ optimised_simulator() {
 # takes them from that of a whole run. With several codegen units, rustc would optimise a crate a second time when it links them.
 optimised_test() (
     local name settings=(--config profile.dev.opt-level=1)
-    for name in shoal shoal-{actors,api,cluster,config,data-plane,proto,simulations,translate}; do
+    for name in $(cargo tree --locked --package shoal-simulations --prefix none | grep -o '^shoal[a-z-]*' | sort -u); do
         settings+=(--config "profile.dev.package.$name.codegen-units=1")
     done
     use_build_of_whole_run

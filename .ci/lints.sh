@@ -83,7 +83,7 @@ javascript_checks() (
     peers=$(realpath "$target/peers")
     export PATH="$peers/console_checks/node_modules/.bin:$peers/bin:$PATH" NODE_PATH="$peers/console_checks/node_modules"
     eslint --config tests/console_checks/eslint.config.cjs --ignore-pattern 'tests/console/{browser,chromium,connect,grpc_web}.js' \
-        node/src/admin/console/web tests/console tests/console_checks tests/issuer/login.js tests/issuers tests/models
+        node/admin/src/console/web tests/console tests/console_checks tests/issuer/login.js tests/issuers tests/models
     tsc --project tests/console_checks
 )
 

@@ -85,12 +85,13 @@ changed_files() {
     echo "${changed:-$(git show --name-only --format= HEAD)}"
 }
 
-# The tests of the crates in each top-level folder that has changed, and the journeys in each changed file or with one of these words in their names.
+# The tests of each crate that has changed, and the journeys in each changed file or with one of these words in their names.
 tests_of_change() {
     local crate file word programs=() journeys=("$@") changed
     changed=$(changed_files)
-    for crate in proto config config/translate cluster actors node node/api node/data_plane simulations; do
-        ! grep -q "^${crate%/*}/" <<<"$changed" || programs+=("$PWD/$crate/")
+    for file in $(git ls-files {proto,config,cluster,actors,node,simulations}'/*Cargo.toml'); do
+        crate=${file%/Cargo.toml}
+        ! grep -q "^$crate/\(src\|tests\)/" <<<"$changed" || programs+=("$PWD/$crate/")
     done
     for file in $(grep '^tests/tests/journeys/.*\.rs$' <<<"$changed" || true); do
         word=${file#tests/tests/}

@@ -27,18 +27,18 @@ FREQUENCY = 1999
 
 # The innermost function on the stack whose file matches decides.
 STEPS = (
-    ("endpoint: sending and receiving", r"node/data_plane/src/outbound/upstream/h1"),
-    ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/data_plane/src/outbound/upstream"),
+    ("endpoint: sending and receiving", r"node/outbound/src/upstream/h1"),
+    ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/outbound/src/upstream"),
     ("forward: everything else", r"node/data_plane/src/request/send/forward"),
-    ("the head's checks", r"node/data_plane/src/protocol/head_checks"),
-    ("the caller's address, host and path", r"node/data_plane/src/protocol/(caller_address|request_target)"),
+    ("the head's checks", r"node/protocol/src/head_checks"),
+    ("the caller's address, host and path", r"node/protocol/src/(caller_address|request_target)"),
     ("finding the route", r"config/src/"),
     ("limits", r"node/data_plane/src/request/admit/limits|actors/src/limiter"),
-    ("rewriting", r"node/data_plane/src/(request/values/transform|outbound/added_headers)"),
-    ("record: ids, trace, metrics, log", r"node/data_plane/src/(request/state/context|telemetry)"),
+    ("rewriting", r"node/data_plane/src/request/values/transform|node/outbound/src/added_headers"),
+    ("record: ids, trace, metrics, log", r"node/data_plane/src/request/state/context|node/telemetry/"),
     ("journey: everything else", r"node/data_plane/src/request"),
     ("caller: reading and writing HTTP", r"/(hyper|httparse)-[0-9]"),
-    ("caller: connection, deadlines, drain", r"node/data_plane/src/(listener|live/drain)"),
+    ("caller: connection, deadlines, drain", r"node/data_plane/src/listener|node/live/src/drain"),
 )
 
 

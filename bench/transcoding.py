@@ -76,7 +76,7 @@ def as_json(**fields: bytes) -> bytes:
 def etcd(folder: Path) -> Iterator[int]:
     """Yields the port of an etcd with ten keys, and leaves its definitions in the folder."""
     # Envoy reads no sources, and `google/api` is not among those of etcd.
-    includes = [SOURCES / "go.etcd.io", SOURCES / "github.com/gogo/protobuf", Path(__file__).parent / "../node/data_plane/src/protocol/transcoding/builtin"]
+    includes = [SOURCES / "go.etcd.io", SOURCES / "github.com/gogo/protobuf", Path(__file__).parent / "../node/transcoding/src/builtin"]
     compile_set = ["protoc", "--include_imports", f"-o{folder}/etcd.binpb", *(f"-I{path.resolve()}" for path in includes)]
     subprocess.run([*compile_set, "etcd/etcdserver/etcdserverpb/rpc.proto"], check=True)
     port, peers = free_port(), f"http://127.0.0.1:{free_port()}"

@@ -2,7 +2,7 @@
 //! [`World`] trait, which abstracts a node's I/O.
 //!
 //! A node uses the clock, random numbers, sockets, DNS, blocking work and the disk only through
-//! that trait. `node/data_plane/src/world.rs` has the real implementation. `simulations` has a
+//! that trait. `node/real_world/src/lib.rs` has the real implementation. `simulations` has a
 //! simulated one, in which a random seed determines how the network and the clock behave.
 
 pub mod backoff;

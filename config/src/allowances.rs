@@ -10,7 +10,7 @@
 mod addresses;
 mod paths;
 
-pub(crate) use addresses::AllowedAddress;
+pub use addresses::AllowedAddress;
 pub(crate) use addresses::known_socket_address;
 pub(crate) use paths::follow_links;
 pub use paths::without_dots;
@@ -49,37 +49,37 @@ pub type RealPath<'a> = &'a dyn Fn(&Path) -> io::Result<PathBuf>;
 /// default allows nothing.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Allowances {
-    pub(crate) granted: Vec<Allowance>,
+    pub granted: Vec<Allowance>,
     /// The files and directories that no document may name, whatever is allowed.
-    pub(crate) private_paths: Vec<PathBuf>,
-    pub(crate) private_variables: Vec<Arc<str>>,
-    pub(crate) private_secrets: Vec<VaultSecret>,
-    pub(crate) admin: Option<SocketAddr>,
+    pub private_paths: Vec<PathBuf>,
+    pub private_variables: Vec<Arc<str>>,
+    pub private_secrets: Vec<VaultSecret>,
+    pub admin: Option<SocketAddr>,
     /// Where the node listens for other nodes, and where they reach it.
-    pub(crate) cluster: Vec<SocketAddr>,
+    pub cluster: Vec<SocketAddr>,
     /// The node's main file, for messages.
-    pub(crate) own_file: PathBuf,
+    pub own_file: PathBuf,
 }
 
 /// One entry of `[config] allow`.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     /// Name patterns of the documents to which this entry applies. `None` means all documents.
-    pub(crate) documents: Option<Vec<Arc<str>>>,
+    pub documents: Option<Vec<Arc<str>>>,
     /// The files that the documents may name, and directories with everything below them.
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// Name patterns of the environment variables that the documents may read.
-    pub(crate) env: Vec<Arc<str>>,
+    pub env: Vec<Arc<str>>,
     /// Patterns of the Key Vault secrets that the documents may name, as addresses without a
     /// version.
-    pub(crate) key_vault: Vec<Arc<str>>,
-    pub(crate) identities: Vec<NodeIdentity>,
-    pub(crate) addresses: Vec<AllowedAddress>,
+    pub key_vault: Vec<Arc<str>>,
+    pub identities: Vec<NodeIdentity>,
+    pub addresses: Vec<AllowedAddress>,
     /// Name patterns of the auth providers that Kubernetes objects may refer to. The next two
     /// fields are the same for limits and hosts.
-    pub(crate) providers: Vec<Arc<str>>,
-    pub(crate) limits: Vec<Arc<str>>,
-    pub(crate) hosts: Vec<Arc<str>>,
+    pub providers: Vec<Arc<str>>,
+    pub limits: Vec<Arc<str>>,
+    pub hosts: Vec<Arc<str>>,
 }
 
 #[derive(Clone, Copy)]
@@ -92,7 +92,7 @@ pub enum SharedKind {
 /// An identity that the node has: in Azure, in Kubernetes, or as the authority over the cluster's
 /// clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NodeIdentity {
+pub enum NodeIdentity {
     Azure,
     Kubernetes,
     Clients,
@@ -102,7 +102,7 @@ pub(crate) enum NodeIdentity {
 
 /// A resource of the node that a configuration names, such as a file or an environment variable.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum NodeResource {
+pub enum NodeResource {
     /// A file or a directory on the node.
     Path(PathBuf),
     Variable(Arc<str>),
@@ -117,9 +117,9 @@ pub(crate) enum NodeResource {
 #[derive(Debug)]
 pub struct NotAllowed {
     /// Whether the refusal is final: no entry of `[config] allow` could lift it.
-    pub(crate) is_final: bool,
-    pub(crate) message: String,
-    pub(crate) help: String,
+    pub is_final: bool,
+    pub message: String,
+    pub help: String,
 }
 
 impl fmt::Display for NotAllowed {
@@ -137,7 +137,7 @@ impl Allowances {
             .chain([Path::new(PROCESS_DIRECTORY)])
     }
 
-    pub(crate) fn check(
+    pub fn check(
         &self,
         document: &str,
         resource: &NodeResource,
@@ -333,7 +333,7 @@ impl Allowances {
     /// Restricts the entries of `[config] allow` to their document patterns that begin with `k8s/`,
     /// for checking Kubernetes objects. An entry for all documents was not written with tenants in
     /// mind.
-    pub(crate) fn for_objects(mut self) -> Self {
+    pub fn for_objects(mut self) -> Self {
         for allowance in &mut self.granted {
             allowance
                 .documents
@@ -411,7 +411,7 @@ fn never(name: &str, kind: &str) -> NotAllowed {
 impl Allowance {
     /// Extends this entry of `[config] allow` so that it also allows exactly this resource of the
     /// node.
-    pub(crate) fn add(&mut self, resource: NodeResource) {
+    pub fn add(&mut self, resource: NodeResource) {
         match resource {
             NodeResource::Path(path) => self.files.push(path),
             NodeResource::Variable(name) => self.env.push(name),

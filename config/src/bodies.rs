@@ -35,21 +35,18 @@ use std::{
 /// The schemas and OpenAPI documents that were compiled while a configuration is read, by the hash
 /// of their content. Many routes may name the same file.
 #[derive(Default)]
-pub(crate) struct CompiledFiles {
-    pub(crate) parsed: HashMap<u64, Arc<json_files::ParsedFile>>,
-    pub(crate) schemas: HashMap<u64, Arc<BodySchema>>,
-    pub(crate) documents: HashMap<u64, Arc<ApiDocument>>,
+pub struct CompiledFiles {
+    pub parsed: HashMap<u64, Arc<json_files::ParsedFile>>,
+    pub schemas: HashMap<u64, Arc<BodySchema>>,
+    pub documents: HashMap<u64, Arc<ApiDocument>>,
     /// The contents of the files by path, for
     /// [`GatewayConfig::body_files`](crate::GatewayConfig::body_files).
-    pub(crate) texts: BTreeMap<PathBuf, Arc<str>>,
+    pub texts: BTreeMap<PathBuf, Arc<str>>,
 }
 
 /// Combines the hash of schema or OpenAPI files with the settings by which they are compiled.
 /// Default settings leave the hash unchanged.
-pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(
-    files: u64,
-    settings: &T,
-) -> u64 {
+pub fn hash_with<T: Default + PartialEq + serde::Serialize>(files: u64, settings: &T) -> u64 {
     if *settings == T::default() {
         files
     } else {
@@ -61,7 +58,7 @@ pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(
 }
 
 /// Hashes a sequence of byte strings, with the same result on every node.
-pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+pub fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     let mut hash = FnvHasher::default();
     for part in parts {
         hash.write(part);

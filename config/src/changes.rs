@@ -192,3 +192,30 @@ impl fmt::Display for ResourceChanges {
         Ok(())
     }
 }
+
+/// A list from the old configuration, and the same list from the new one.
+pub type OldAndNew<'a, T> = (&'a [Arc<T>], &'a [Arc<T>]);
+
+/// Strips the common prefix and suffix of two lists. After a change of one document, only that
+/// document's parts remain.
+pub fn without_common_ends<T>(
+    (old, new): OldAndNew<'_, T>,
+    is_common: fn(&Arc<T>, &Arc<T>) -> bool,
+) -> OldAndNew<'_, T> {
+    let start = old
+        .iter()
+        .zip(new)
+        .take_while(|(a, b)| is_common(a, b))
+        .count();
+    let old = &old[start..];
+    let new = &new[start..];
+
+    let end = old
+        .iter()
+        .rev()
+        .zip(new.iter().rev())
+        .take_while(|(a, b)| is_common(a, b))
+        .count();
+
+    (&old[..old.len() - end], &new[..new.len() - end])
+}

@@ -49,7 +49,7 @@ impl DescriptorTable {
 
     /// Adds a limit under its descriptor. Returns the index of the limit that had the same
     /// descriptor before.
-    pub(crate) fn insert(&mut self, position: usize, limit: &Limit) -> Option<usize> {
+    pub fn insert(&mut self, position: usize, limit: &Limit) -> Option<usize> {
         let envoy = limit.envoy.as_ref()?;
         let domain = self
             .domains

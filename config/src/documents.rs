@@ -119,7 +119,7 @@ impl DocumentContent {
 }
 
 /// Whether a path is relative, short enough, and has no `.`, `..`, backslash or control character.
-pub(crate) fn is_plain_path(path: &str) -> bool {
+pub fn is_plain_path(path: &str) -> bool {
     path.len() <= PATH_MAX
         && !path.contains(|c: char| c.is_control() || c == '\\')
         && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
@@ -169,7 +169,7 @@ pub fn is_among(names: &[Arc<str>], document: &str) -> bool {
 
 impl Document {
     /// Returns a hash of the configuration document's name and of all its files.
-    pub(crate) fn hash(&self) -> u64 {
+    pub fn hash(&self) -> u64 {
         let mut hash = FnvHasher::default();
         let files = self
             .content
@@ -190,14 +190,14 @@ impl Document {
 }
 
 /// Returns the virtual path that stands for a file or directory inside a configuration document.
-pub(crate) fn document_path(document: &str, file: &str) -> PathBuf {
+pub fn document_path(document: &str, file: &str) -> PathBuf {
     let slash = if file.is_empty() { "" } else { "/" };
     format!("{PATH_START}{document}{NAME_END}{slash}{file}").into()
 }
 
 /// Splits a virtual path into the name of a configuration document and the file within it. Returns
 /// `None` for a path on a disk.
-pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
+pub fn split_document_path(path: &Path) -> Option<(&str, &str)> {
     let (document, rest) = path
         .to_str()?
         .strip_prefix(PATH_START)?
@@ -215,7 +215,7 @@ pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
 
 /// Removes `.` and `..` from a relative path. Returns `None` if it leaves the folder at which it
 /// starts.
-pub(crate) fn normalize(path: &str) -> Option<String> {
+pub fn normalize(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {
         match part {
@@ -241,7 +241,7 @@ pub struct CarriedFiles {
 }
 
 impl CarriedFiles {
-    pub(crate) fn new(documents: &[Document]) -> Self {
+    pub fn new(documents: &[Document]) -> Self {
         Self {
             documents: documents.into(),
             ..Self::default()
@@ -267,7 +267,7 @@ impl CarriedFiles {
 
     /// Returns the index of a document in the sorted list, or as the error the index at which it
     /// would be inserted.
-    pub(crate) fn position(&self, document: &str) -> Result<usize, usize> {
+    pub fn position(&self, document: &str) -> Result<usize, usize> {
         self.documents
             .binary_search_by(|other| (*other.name).cmp(document))
     }
@@ -284,7 +284,7 @@ impl CarriedFiles {
             || self.of_objects.contains_key(path)
     }
 
-    pub(crate) fn get(&self, path: &Path) -> Option<&[u8]> {
+    pub fn get(&self, path: &Path) -> Option<&[u8]> {
         let Some((document, file)) = split_document_path(path) else {
             return self.of_objects.get(path).map(|content| &**content);
         };
@@ -295,7 +295,7 @@ impl CarriedFiles {
     }
 
     /// Lists the files in a folder of a document.
-    pub(crate) fn list(&self, directory: &Path) -> Option<Vec<PathBuf>> {
+    pub fn list(&self, directory: &Path) -> Option<Vec<PathBuf>> {
         let (document, directory) = split_document_path(directory)?;
         let files = self.content(document)?.files.keys().filter(|file| {
             file.rsplit_once('/').map_or("", |(directory, _)| directory) == directory
@@ -305,7 +305,7 @@ impl CarriedFiles {
 
     /// Returns a copy with only those files of configuration documents that `paths` names. Settings
     /// that hold such a copy compare as changed when one of these files changes.
-    pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
+    pub fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
         let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
         for (document, file) in paths.filter_map(|path| split_document_path(path)) {
             if let Some((file, content)) = self

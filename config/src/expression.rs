@@ -12,7 +12,7 @@ mod library;
 mod literal_result;
 mod value_type;
 
-pub(crate) use digests::{HmacKey, KeyReference};
+pub use digests::{HmacKey, KeyReference};
 pub use input::{Input, InputForm, InputRead, InputValue, JsonParts, RequestInputs};
 
 use crate::SourceLocation;
@@ -32,7 +32,7 @@ const WORK_MAX: usize = 256 << 10;
 
 /// The type of result that an expression must have.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub enum Wanted {
     Condition,
     Text,
 }
@@ -47,9 +47,9 @@ pub struct Expression {
     tree: IdedExpr,
     reads: Vec<InputRead>,
     patterns: Vec<Pattern>,
-    pub(crate) key_references: Vec<KeyReference>,
+    pub key_references: Vec<KeyReference>,
     /// One key for each reference, which the reader of the configuration fills in.
-    pub(crate) keys: Vec<HmacKey>,
+    pub keys: Vec<HmacKey>,
     pub place: SourceLocation,
 }
 
@@ -79,18 +79,18 @@ impl Expression {
     }
 
     /// Whether the result may be a signature, which must not be shown to operators.
-    pub(crate) fn has_keys(&self) -> bool {
+    pub fn has_keys(&self) -> bool {
         !self.keys.is_empty()
     }
 
     /// Whether some result consists of nothing but the expression's own text.
-    pub(crate) fn may_be_literal(&self) -> bool {
+    pub fn may_be_literal(&self) -> bool {
         self.reads.is_empty() && !self.has_keys() || literal_result::may_be_literal(&self.tree)
     }
 
     /// Whether the CEL expression reads request values that are hidden from operators: token
     /// claims, client certificate fields, headers, cookies or query parameters.
-    pub(crate) fn reads_hidden_values(&self) -> bool {
+    pub fn reads_hidden_values(&self) -> bool {
         self.reads.iter().any(|read| {
             matches!(
                 read.input,
@@ -101,7 +101,7 @@ impl Expression {
 
     /// Whether a regular expression in this CEL expression contains a backspace character, which is
     /// what CEL and TOML strings make of `\b`.
-    pub(crate) fn has_backspace_in_pattern(&self) -> bool {
+    pub fn has_backspace_in_pattern(&self) -> bool {
         self.patterns
             .iter()
             .any(|pattern| pattern.0.as_str().contains('\u{8}'))
@@ -109,7 +109,7 @@ impl Expression {
 
     /// Returns the source text of the CEL expression, even if `Display` hides it because it may
     /// contain a secret.
-    pub(crate) fn written(&self) -> &str {
+    pub fn written(&self) -> &str {
         &self.text
     }
 
@@ -178,7 +178,7 @@ impl Expression {
 
     /// Returns the places where the CEL expression reads a request value without ever testing for
     /// its presence. These reads fail if a request lacks the value.
-    pub(crate) fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
+    pub fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
         let is_guarded = |input: &Input| {
             self.reads
                 .iter()

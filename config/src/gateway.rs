@@ -12,7 +12,7 @@ mod ban;
 mod bodies;
 mod cache;
 mod cluster;
-pub(crate) mod common_requests;
+pub mod common_requests;
 mod config_settings;
 mod credentials;
 mod describe;

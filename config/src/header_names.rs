@@ -36,7 +36,7 @@ pub struct LookupRead {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum ClaimRead {
+pub enum ClaimRead {
     Named(Arc<str>),
     /// The caller's roles, from whichever claim holds them.
     Roles,
@@ -74,12 +74,12 @@ impl NamedHeaders {
         })
     }
 
-    pub(crate) fn claims(&self) -> &[ClaimRead] {
+    pub fn claims(&self) -> &[ClaimRead] {
         self.0.as_ref().map_or(&[], |lists| &lists.claims)
     }
 
     /// Returns the names of the lookups whose results are read.
-    pub(crate) fn lookups(&self) -> &[Arc<str>] {
+    pub fn lookups(&self) -> &[Arc<str>] {
         self.0.as_ref().map_or(&[], |lists| &lists.lookups)
     }
 
@@ -102,14 +102,14 @@ pub struct HeaderNameLog {
     named: Vec<Named>,
     /// Whether header names may have underscores. Kubernetes objects may use any name that HTTP
     /// allows.
-    pub(crate) allows_underscores: bool,
+    pub allows_underscores: bool,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct HeaderNameMark(usize);
+pub struct HeaderNameMark(usize);
 
 impl HeaderNameLog {
-    pub(crate) fn parse(&mut self, text: &str) -> Result<HeaderName, PatternError> {
+    pub fn parse(&mut self, text: &str) -> Result<HeaderName, PatternError> {
         let all = 0..text.len();
         if text.contains('_') && !self.allows_underscores {
             let help = format!(
@@ -139,19 +139,19 @@ impl HeaderNameLog {
 
     /// Records and returns a header name that a configuration key implies without spelling it, such
     /// as a default.
-    pub(crate) fn implied(&mut self, name: HeaderName) -> HeaderName {
+    pub fn implied(&mut self, name: HeaderName) -> HeaderName {
         self.named.push(Named::Header(name.clone()));
         name
     }
 
     /// Records the request values, claims and lookups that the placeholders of a template read.
-    pub(crate) fn read_by(&mut self, template: &ValueTemplate) {
+    pub fn read_by(&mut self, template: &ValueTemplate) {
         for part in &template.0 {
             self.read_by_part(part);
         }
     }
 
-    pub(crate) fn read_by_part(&mut self, part: &ValueTemplatePart) {
+    pub fn read_by_part(&mut self, part: &ValueTemplatePart) {
         match part {
             ValueTemplatePart::Sent(sent) => self.read_of_request(sent),
             ValueTemplatePart::Claim(name) => self.read_claim(ClaimRead::Named(name.clone())),
@@ -161,7 +161,7 @@ impl HeaderNameLog {
     }
 
     /// Records that a placeholder or an expression reads a lookup's value at `steps`.
-    pub(crate) fn read_lookup(&mut self, name: &Arc<str>, steps: &[Box<str>]) {
+    pub fn read_lookup(&mut self, name: &Arc<str>, steps: &[Box<str>]) {
         let path = std::iter::once(Box::from(&**name)).chain(steps.iter().cloned());
         self.named.push(Named::Lookup(name.clone()));
         self.named.push(Named::LookupRead(LookupRead {
@@ -171,7 +171,7 @@ impl HeaderNameLog {
     }
 
     /// Records the lookups that a body template names, and the paths of [`LookupRead`] that it reads.
-    pub(crate) fn read_lookups_of_template(
+    pub fn read_lookups_of_template(
         &mut self,
         names: impl Iterator<Item = Arc<str>>,
         paths: impl Iterator<Item = Arc<[Box<str>]>>,
@@ -185,11 +185,11 @@ impl HeaderNameLog {
         }));
     }
 
-    pub(crate) fn read_claim(&mut self, claim: ClaimRead) {
+    pub fn read_claim(&mut self, claim: ClaimRead) {
         self.named.push(Named::Claim(claim));
     }
 
-    pub(crate) fn read_of_request(&mut self, sent: &SentValue) {
+    pub fn read_of_request(&mut self, sent: &SentValue) {
         if let SentValue::Header(name) = sent {
             let _ = self.parse(name);
         }
@@ -198,7 +198,7 @@ impl HeaderNameLog {
 
     /// Records the header names that another definition uses, such as a service, as also used by
     /// the definition being read.
-    pub(crate) fn include(&mut self, names: &NamedHeaders) {
+    pub fn include(&mut self, names: &NamedHeaders) {
         let Some(lists) = &names.0 else { return };
         self.named
             .extend(lists.headers.iter().cloned().map(Named::Header));
@@ -218,11 +218,11 @@ impl HeaderNameLog {
             .extend(lists.lookup_reads.iter().cloned().map(Named::LookupRead));
     }
 
-    pub(crate) fn mark(&self) -> HeaderNameMark {
+    pub fn mark(&self) -> HeaderNameMark {
         HeaderNameMark(self.named.len())
     }
 
-    pub(crate) fn since(&self, mark: HeaderNameMark) -> NamedHeaders {
+    pub fn since(&self, mark: HeaderNameMark) -> NamedHeaders {
         let mut names = Vec::new();
         let mut sent = Vec::new();
         let mut claims = std::collections::BTreeSet::new();

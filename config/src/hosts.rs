@@ -4,7 +4,7 @@ use crate::{SeedAddress, pattern};
 
 /// Returns whether a string is a host name, which may end with a dot, an IPv4 address, or an IPv6
 /// address in brackets.
-pub(crate) fn is_endpoint_host(text: &str) -> bool {
+pub fn is_endpoint_host(text: &str) -> bool {
     match text.strip_prefix('[') {
         Some(inner) => inner
             .strip_suffix(']')
@@ -14,7 +14,7 @@ pub(crate) fn is_endpoint_host(text: &str) -> bool {
 }
 
 /// Whether DNS can be asked for this name. Unlike host names, it may contain underscores.
-pub(crate) fn is_lookup_name(text: &str) -> bool {
+pub fn is_lookup_name(text: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && label

@@ -81,7 +81,7 @@ impl Serialize for JsonPath {
     }
 }
 
-pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
+pub fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
     let wrong = |at: usize, message: &str, help: &str| {
         let length = text[at..].chars().next().map_or(0, char::len_utf8);
         Err(PatternError::new(

@@ -13,75 +13,58 @@
 //! are public only for `translate`.
 
 pub mod allowances;
-mod assembly;
 pub mod bodies;
-mod bypass;
 mod changes;
-pub mod check;
 pub mod client_values;
 pub mod descriptor_table;
-mod diff;
 pub mod documents;
 mod error_code;
-mod expression;
-pub mod file;
-mod findings;
-mod gateway;
+pub mod expression;
+pub mod gateway;
 mod gateway_config;
-mod header_names;
-mod header_text;
-mod hosts;
-mod json_path;
-mod loader;
+pub mod header_names;
+pub mod header_text;
+pub mod hosts;
+pub mod json_path;
 mod log_levels;
 pub mod names;
 pub mod networks;
+mod newer_protection;
 pub mod null_words;
 pub mod object_key;
-mod own_addresses;
-mod own_pages;
-mod pack;
+pub mod own_addresses;
 mod panics;
-mod path_pattern;
+pub mod path_pattern;
 pub mod pattern;
 pub mod percent;
 pub mod problem;
 mod protection;
 mod quota;
-mod recording_source;
+pub mod recording_source;
 mod request_values;
 mod revision;
 pub mod routing_table;
 mod secret;
-mod sections;
-pub mod shared_definitions;
 pub mod source;
 pub mod source_text;
 pub mod spelling;
-mod trespass;
 mod units;
-mod unix_time;
+pub mod unix_time;
 mod value_template;
 mod vault_secret;
-mod way_back;
+pub mod way_back;
 
 pub use allowances::{
     Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots,
 };
-pub use assembly::{Assembler, LoadResult, NewerProtection, load, load_recorded, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
     BodySchema, BodyTemplate, Charset, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
     ParameterPlace, ParameterStyle, RenderedBody, SchemaViolation, Strictness, TemplateFailure,
     TemplateRole, ValueShape, ViolationKind, declared_encoding, yaml_options,
 };
-pub use changes::{ConfigDiff, ResourceChanges};
-pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, node_identity};
+pub use changes::{ConfigDiff, OldAndNew, ResourceChanges, without_common_ends};
 pub use descriptor_table::DescriptorTable;
-pub use diff::{
-    StartupSettings, abandoned_queues, asks_about_values, diff, diff_of_change, opened_by_change,
-    opened_routes, silently_opened_routes, taken_ids, without_common_ends,
-};
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name,
     is_among, is_within_confinement, matches_document, with_plain_line_ends,
@@ -90,7 +73,6 @@ pub use error_code::{ErrorClass, ErrorCode};
 pub use expression::{
     Expression, Input, InputForm, InputRead, InputValue, JsonParts, RequestInputs,
 };
-pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use gateway_config::{
     DocumentInputs, Fallbacks, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
@@ -103,7 +85,7 @@ pub use names::{
     LimitName, ListenerName, ProviderName, RouteId, ServiceName, is_dns_label, is_dns_name,
     is_identity_header,
 };
-pub use pack::{PackedDocument, pack_document};
+pub use newer_protection::{NewerProtection, Outline};
 pub use panics::{catch_panic, panic_text};
 pub use path_pattern::{CatchAll, PathGroups, PathPattern, PathSegment};
 pub use problem::{ConfigProblem, Severity, explain_code};
@@ -121,7 +103,6 @@ pub use routing_table::{
 pub use secret::Secret;
 pub use source::{ConfigSource, OsSource};
 pub use source_text::{SourceLocation, strip_bom};
-pub use trespass::{trespasses, trespasses_of_undo};
 pub use units::{ByteSize, NO_TIMEOUT, Rate, Ratio, UnitError, format_duration, parse_duration};
 pub use unix_time::{unix_millis, unix_seconds, unix_time};
 pub use value_template::{HeaderEditValue, LookupField, ValueTemplate, ValueTemplatePart};

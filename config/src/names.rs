@@ -92,7 +92,7 @@ pub fn is_dns_name(text: &str) -> bool {
 
 /// Returns whether a text can be the value of a label in Kubernetes: empty, or up to 63 letters,
 /// digits, `-`, `_` and `.` that begin and end with a letter or a digit.
-pub(crate) fn is_label_value(text: &str) -> bool {
+pub fn is_label_value(text: &str) -> bool {
     const MARKS: [char; 3] = ['-', '_', '.'];
 
     let plain = |character: char| character.is_ascii_alphanumeric() || MARKS.contains(&character);
@@ -111,7 +111,7 @@ pub fn is_identity_header(name: &str) -> bool {
 }
 
 /// Returns whether a name matches a pattern in which `*` stands for any characters.
-pub(crate) fn glob(pattern: &str, name: &str) -> bool {
+pub fn glob(pattern: &str, name: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();
     let Some(mut left) = name.strip_prefix(first) else {

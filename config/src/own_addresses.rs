@@ -42,7 +42,7 @@ impl ServiceConfig {
 }
 
 /// Returns the address of an endpoint, if that is known without DNS.
-pub(crate) fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
+pub fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
     if let Some(address) = endpoint.address() {
         return Some(address);
     }
@@ -53,7 +53,7 @@ pub(crate) fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
 
 /// Returns whether a connection to `address` reaches a socket bound to `bind`. A socket bound to an
 /// unspecified address is assumed to be reachable only at loopback addresses.
-pub(crate) fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
+pub fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
     let is_same = (address.ip(), address.port()) == (bind.ip(), bind.port());
     is_same || is_bound_to_all(address, bind) && address.ip().is_loopback()
 }

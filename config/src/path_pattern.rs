@@ -87,7 +87,7 @@ impl PathPattern {
     }
 
     /// Returns the names of the pattern's captures, without the groups of `path_regex`.
-    pub(crate) fn segment_capture_names(&self) -> impl Iterator<Item = &str> {
+    pub fn segment_capture_names(&self) -> impl Iterator<Item = &str> {
         let rest = self
             .catch_all
             .iter()
@@ -110,7 +110,7 @@ impl PathSegment {
 }
 
 /// Returns the text of a literal segment, or `None` for a capture.
-pub(crate) fn literal(segment: &PathSegment) -> Option<&str> {
+pub fn literal(segment: &PathSegment) -> Option<&str> {
     match segment {
         PathSegment::Literal(text) => Some(text),
         PathSegment::Capture(_) => None,

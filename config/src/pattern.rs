@@ -11,12 +11,10 @@ mod value_template;
 
 pub use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
 pub use lookalikes::escape_lookalikes;
-pub(crate) use lookalikes::{lookalikes, meant_placeholder, unescape};
-pub(crate) use path::{ParsedPathTemplate, is_capture_name, parse_path, parse_path_template};
+pub use lookalikes::{lookalikes, meant_placeholder, unescape};
+pub use path::{ParsedPathTemplate, is_capture_name, parse_path, parse_path_template};
 pub use value_template::is_request_value;
-pub(crate) use value_template::{
-    is_claim_name, parse_value_template, placeholder, value_placeholder,
-};
+pub use value_template::{is_claim_name, parse_value_template, placeholder, value_placeholder};
 
 use crate::{
     HostPattern, PathPattern,
@@ -28,12 +26,12 @@ use std::{ops::Range, sync::Arc};
 /// The parts of `[METHOD[,METHOD] ][HOST]/PATH`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ParsedMatch {
-    pub(crate) methods: Vec<Method>,
-    pub(crate) host: HostPattern,
-    pub(crate) path: PathPattern,
+    pub methods: Vec<Method>,
+    pub host: HostPattern,
+    pub path: PathPattern,
     /// Set in the match that stands for a tunnel.
-    pub(crate) tunnel: Option<crate::TunnelKind>,
-    pub(crate) handshake: Option<Arc<crate::TunnelHandshake>>,
+    pub tunnel: Option<crate::TunnelKind>,
+    pub handshake: Option<Arc<crate::TunnelHandshake>>,
 }
 
 pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
@@ -143,7 +141,7 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
     Ok(methods)
 }
 
-pub(crate) fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
+pub fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     let wrong = |range: Range<usize>, message: String, help: &str| {
         Err(PatternError::new(codes::BAD_HOST, range, message, help))
     };

@@ -115,7 +115,7 @@ impl ConfigProblem {
     }
 
     /// Creates the error for a panic while the configuration with the main file `path` was read.
-    pub(crate) fn reading_failed(path: &Path, why: &str) -> Self {
+    pub fn reading_failed(path: &Path, why: &str) -> Self {
         let place = SourceLocation {
             file: Arc::new(path.to_path_buf()),
             line: 1,
@@ -131,7 +131,7 @@ impl ConfigProblem {
 
     /// Creates an error that a comparison of two configurations has found. It is reported at
     /// `place`, with `other` as a related location.
-    pub(crate) fn error_beside(
+    pub fn error_beside(
         code: &'static str,
         place: SourceLocation,
         other: SourceLocation,
@@ -293,7 +293,7 @@ impl fmt::Display for SourceLocation {
 /// A configuration error or warning whose locations are still byte ranges, as used while files are
 /// being read.
 #[derive(Clone, Debug)]
-pub(crate) struct SpannedProblem {
+pub struct SpannedProblem {
     severity: Severity,
     code: &'static str,
     at: Span,
@@ -307,17 +307,17 @@ pub(crate) struct SpannedProblem {
 
 impl SpannedProblem {
     #[cold]
-    pub(crate) fn help(&mut self, help: impl Into<String>) -> &mut Self {
+    pub fn help(&mut self, help: impl Into<String>) -> &mut Self {
         self.help = Some(help.into());
         self
     }
 
-    pub(crate) fn help_if(&mut self, help: Option<String>) -> &mut Self {
+    pub fn help_if(&mut self, help: Option<String>) -> &mut Self {
         self.help = help;
         self
     }
 
-    pub(crate) fn also(&mut self, at: Span) -> &mut Self {
+    pub fn also(&mut self, at: Span) -> &mut Self {
         self.also.push(at);
         self
     }
@@ -356,12 +356,12 @@ pub struct ProblemList {
     all: Vec<SpannedProblem>,
     errors: usize,
     /// The codes of errors that count only as warnings.
-    pub(crate) tolerated: &'static [&'static str],
+    pub tolerated: &'static [&'static str],
 }
 
 impl ProblemList {
     #[cold]
-    pub(crate) fn error(
+    pub fn error(
         &mut self,
         code: &'static str,
         at: Span,
@@ -378,7 +378,7 @@ impl ProblemList {
     /// Reports a setting that has no effect. That is an error with `code` if its line is wrong
     /// (`is_mistake`), and a warning if the line may be right for another node or route.
     #[cold]
-    pub(crate) fn ineffective(
+    pub fn ineffective(
         &mut self,
         is_mistake: bool,
         code: &'static str,
@@ -393,7 +393,7 @@ impl ProblemList {
     }
 
     #[cold]
-    pub(crate) fn warning(
+    pub fn warning(
         &mut self,
         code: &'static str,
         at: Span,
@@ -404,7 +404,7 @@ impl ProblemList {
 
     /// Reports a mistake in `text`, the content of a file that the configuration refers to at the
     /// span `at`.
-    pub(crate) fn error_in_file(
+    pub fn error_in_file(
         &mut self,
         code: &'static str,
         at: Span,
@@ -452,21 +452,21 @@ impl ProblemList {
 
     /// Number of errors. Comparing it before and after reading a value shows whether the value has
     /// errors.
-    pub(crate) fn errors(&self) -> usize {
+    pub fn errors(&self) -> usize {
         self.errors
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.all.len()
     }
 
     /// Returns the configuration problems from index `from` on.
-    pub(crate) fn since(&self, from: usize) -> &[SpannedProblem] {
+    pub fn since(&self, from: usize) -> &[SpannedProblem] {
         &self.all[from..]
     }
 
     /// Removes the configuration problems from index `from` on.
-    pub(crate) fn truncate(&mut self, from: usize) {
+    pub fn truncate(&mut self, from: usize) {
         self.errors -= self
             .all
             .drain(from..)
@@ -475,7 +475,7 @@ impl ProblemList {
     }
 
     /// Removes the configuration problems whose location and related locations meet `is_dropped`.
-    pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span, &[Span]) -> bool) {
+    pub fn drop_at(&mut self, is_dropped: impl Fn(Span, &[Span]) -> bool) {
         self.all
             .retain(|problem| !is_dropped(problem.at, &problem.also));
         self.errors = self
@@ -487,7 +487,7 @@ impl ProblemList {
 
     /// Swaps each configuration problem's main source location with a related one, if only the
     /// related one meets `is_preferred`. Returns whether any was swapped.
-    pub(crate) fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) -> bool {
+    pub fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) -> bool {
         let mut has_moved = false;
         for problem in self
             .all
@@ -504,13 +504,13 @@ impl ProblemList {
     }
 
     /// Appends `text` to the messages of the configuration problems from index `from` on.
-    pub(crate) fn add_to_messages(&mut self, from: usize, text: &str) {
+    pub fn add_to_messages(&mut self, from: usize, text: &str) {
         for problem in &mut self.all[from..] {
             problem.message += text;
         }
     }
 
-    pub(crate) fn extend(&mut self, problems: &[SpannedProblem]) {
+    pub fn extend(&mut self, problems: &[SpannedProblem]) {
         self.errors += problems
             .iter()
             .filter(|problem| problem.severity == Severity::Error)
@@ -521,7 +521,7 @@ impl ProblemList {
     /// Among the configuration problems from index `from` on, removes the warnings whose location
     /// and code are in `earlier`, whatever their message. Adds the locations and codes of the
     /// remaining ones to `earlier`.
-    pub(crate) fn drop_repeated_warnings(
+    pub fn drop_repeated_warnings(
         &mut self,
         from: usize,
         earlier: &mut BTreeSet<(Span, &'static str)>,
@@ -596,11 +596,11 @@ fn shown(message: &str) -> String {
 
 /// A mistake in a file that is not TOML. Lines and columns count from 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct FileMistake {
-    pub(crate) line: usize,
-    pub(crate) column: usize,
-    pub(crate) message: String,
-    pub(crate) help: String,
+pub struct FileMistake {
+    pub line: usize,
+    pub column: usize,
+    pub message: String,
+    pub help: String,
 }
 
 impl FileMistake {
@@ -645,14 +645,14 @@ impl FileMistake {
 /// An error within a string: where it is, and what would be right.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PatternError {
-    pub(crate) code: &'static str,
-    pub(crate) range: Range<usize>,
-    pub(crate) message: String,
-    pub(crate) help: String,
+    pub code: &'static str,
+    pub range: Range<usize>,
+    pub message: String,
+    pub help: String,
 }
 
 impl PatternError {
-    pub(crate) fn new(
+    pub fn new(
         code: &'static str,
         range: Range<usize>,
         message: impl Into<String>,

@@ -229,7 +229,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Adds the node's listeners, so that comparisons include what they ask of certificates.
-    pub(crate) fn with_listeners(self, listeners: &'r [Arc<ListenerConfig>]) -> Self {
+    pub fn with_listeners(self, listeners: &'r [Arc<ListenerConfig>]) -> Self {
         Self { listeners, ..self }
     }
 
@@ -240,7 +240,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Whether all of the route's listeners require a client certificate.
-    pub(crate) fn needs_certificate(self) -> bool {
+    pub fn needs_certificate(self) -> bool {
         let requires_one = |listener: &Arc<ListenerConfig>| {
             let tls = listener.tls.as_ref();
             tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
@@ -258,13 +258,13 @@ impl<'r> Protection<'r> {
         })
     }
 
-    pub(crate) fn checks_revocations(self) -> bool {
+    pub fn checks_revocations(self) -> bool {
         self.revocation_checks().any(|(_, has_list)| has_list)
     }
 
     /// Returns the protection that these access and network rules of `[defaults]` give, whichever
     /// providers callers use.
-    pub(crate) fn of_defaults(access: &'r AccessRules, networks: &'r NetworkRules) -> Self {
+    pub fn of_defaults(access: &'r AccessRules, networks: &'r NetworkRules) -> Self {
         Self {
             providers: &[],
             rule: AuthRule::All,
@@ -474,7 +474,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Whether some callers need neither a credential nor a client certificate.
-    pub(crate) fn is_anonymous(self) -> bool {
+    pub fn is_anonymous(self) -> bool {
         !self.needs_credentials() && !self.needs_certificate()
     }
 
@@ -510,7 +510,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Counts the conditions of `[defaults]` as the route's own.
-    pub(crate) fn with_default_conditions(self) -> Self {
+    pub fn with_default_conditions(self) -> Self {
         Self {
             of_defaults: 0,
             ..self
@@ -518,7 +518,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Returns the keys by which the route keeps callers out.
-    pub(crate) fn keys(self) -> AccessKeys {
+    pub fn keys(self) -> AccessKeys {
         let (access, networks) = (AccessRules::default(), NetworkRules::default());
         let open = Protection::of_defaults(&access, &networks);
         open.lacks_of(self)
@@ -527,7 +527,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Returns the keys by which `other` refuses callers that this route admits.
-    pub(crate) fn lacking_keys(self, other: Self) -> AccessKeys {
+    pub fn lacking_keys(self, other: Self) -> AccessKeys {
         use AccessKey::{Allow, Auth};
 
         let lacking = self.lacks_of(other).filter_map(|guard| other.key_of(guard));
@@ -577,7 +577,7 @@ impl<'r> Protection<'r> {
     /// to every caller. Such a change needs `--allow-open`; other weakening gets a warning. With
     /// `is_same_route`, a CEL condition of `was` counts as kept if the route's conditions still
     /// read the same request values; otherwise it has to be kept word for word.
-    pub(crate) fn opens(self, was: Self, is_same_route: bool) -> bool {
+    pub fn opens(self, was: Self, is_same_route: bool) -> bool {
         let reads = |condition: &Arc<Expression>| {
             let own = || self.own_conditions().iter().flat_map(|own| own.reads());
             !condition.reads().is_empty()
@@ -661,7 +661,7 @@ fn implies(own: &RequiredValues, wanted: &RequiredValues) -> bool {
 }
 
 impl Guard {
-    pub(crate) fn key(self) -> &'static str {
+    pub fn key(self) -> &'static str {
         match self {
             Self::Refusal => "respond",
             Self::Credentials | Self::Providers => "auth",

@@ -13,7 +13,7 @@ use std::{
 /// The files and variables that were read from a configuration source, with their values. These may
 /// be secrets, so there is no `Debug`.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct ExternalInputs(BTreeMap<Question, Answer>);
+pub struct ExternalInputs(BTreeMap<Question, Answer>);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Question {
@@ -33,11 +33,11 @@ enum Answer {
 }
 
 impl ExternalInputs {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn content(&self, path: &Path) -> Option<&[u8]> {
+    pub fn content(&self, path: &Path) -> Option<&[u8]> {
         match self.0.get(&Question::Read(path.to_path_buf()))? {
             Answer::Content(content) => Some(content),
             _ => None,
@@ -46,7 +46,7 @@ impl ExternalInputs {
 }
 
 /// The files and environment variables that one configuration was loaded from, with their values.
-pub struct RecordedInputs(pub(crate) ExternalInputs);
+pub struct RecordedInputs(pub ExternalInputs);
 
 impl RecordedInputs {
     /// Whether `source` still has the same values, so that loading the configuration again would
@@ -58,7 +58,7 @@ impl RecordedInputs {
 
 /// A source of files and environment variables for one build of the configuration. It reads each
 /// once, so that all configuration documents that name a file see the same content.
-pub(crate) struct RecordingSource<'s> {
+pub struct RecordingSource<'s> {
     source: &'s dyn ConfigSource,
     answers: RefCell<ExternalInputs>,
     /// The files and environment variables that were read since the last
@@ -67,7 +67,7 @@ pub(crate) struct RecordingSource<'s> {
 }
 
 impl<'s> RecordingSource<'s> {
-    pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
+    pub fn new(source: &'s dyn ConfigSource) -> Self {
         Self {
             source,
             answers: RefCell::default(),
@@ -78,7 +78,7 @@ impl<'s> RecordingSource<'s> {
     /// Creates a configuration source that returns the file contents and environment variables
     /// recorded in `earlier`, even if they have changed since. Everything else is read from
     /// `source`.
-    pub(crate) fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
+    pub fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
         Self {
             answers: RefCell::new(earlier),
             ..Self::new(source)
@@ -86,12 +86,12 @@ impl<'s> RecordingSource<'s> {
     }
 
     /// Returns the files and environment variables that were read since the last call.
-    pub(crate) fn take_inputs(&self) -> ExternalInputs {
+    pub fn take_inputs(&self) -> ExternalInputs {
         self.asked.take()
     }
 
     /// Whether these recorded files and environment variables still have the same values.
-    pub(crate) fn confirms(&self, inputs: &ExternalInputs) -> bool {
+    pub fn confirms(&self, inputs: &ExternalInputs) -> bool {
         inputs
             .0
             .iter()

@@ -19,12 +19,12 @@ impl Revision {
     /// Computes a configuration revision from the hashes of its documents. Their source text is
     /// hashed, because the configuration built from it differs between nodes in file paths and the
     /// values of environment variables.
-    pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
+    pub fn from_hashes(mut hashes: Vec<u64>) -> Self {
         hashes.sort();
         Self::from_sorted_hashes(&hashes)
     }
 
-    pub(crate) fn from_sorted_hashes(hashes: &[u64]) -> Self {
+    pub fn from_sorted_hashes(hashes: &[u64]) -> Self {
         let bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         let hash = format!("{:016x}", fnv(&bytes));
         Self(hash[..12].into())

@@ -21,9 +21,9 @@ mod tunnels;
 
 pub use letter_case::lower_case;
 pub use precedence::{PrecedenceReason, RouteAlternative};
-pub(crate) use precedence::{precedence_order, predicate_precedence, specificity};
+pub use precedence::{precedence_order, predicate_precedence, specificity};
 pub use slots::{NO_SLOT, assign_slots};
-pub(crate) use trie::SegmentHashBuilder;
+pub use trie::SegmentHashBuilder;
 pub use tunnels::ListenerTunnels;
 
 use crate::{
@@ -125,9 +125,9 @@ struct TableIndex {
 /// The error pages and header edits that `[defaults]` sets for responses to requests that match no
 /// route.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UnroutedAnswers {
-    pub(crate) errors: Option<Arc<ErrorPages>>,
-    pub(crate) headers: Option<crate::HeaderEdits>,
+pub struct UnroutedAnswers {
+    pub errors: Option<Arc<ErrorPages>>,
+    pub headers: Option<crate::HeaderEdits>,
 }
 
 impl TableIndex {
@@ -239,7 +239,7 @@ impl TableIndex {
 
 impl RoutingTable {
     /// Builds a routing table. The routes must have got their `index` from [`assign_slots`].
-    pub(crate) fn new(routes: Vec<Arc<Route>>, unrouted: UnroutedAnswers) -> Self {
+    pub fn new(routes: Vec<Arc<Route>>, unrouted: UnroutedAnswers) -> Self {
         Self {
             index: Arc::new(TableIndex::new(&routes)),
             routes,
@@ -295,7 +295,7 @@ impl RoutingTable {
 
     /// Whether route `a` takes precedence over route `b` for a request that both match. Both must
     /// be in this table.
-    pub(crate) fn precedes(&self, a: &Route, b: &Route) -> bool {
+    pub fn precedes(&self, a: &Route, b: &Route) -> bool {
         precedence_order(&a.matcher, &b.matcher)
             .then_with(|| self.position_of_slot(a).cmp(&self.position_of_slot(b)))
             .is_lt()
@@ -303,7 +303,7 @@ impl RoutingTable {
 
     /// Returns the routes with the same host and path pattern as `matcher`, ignoring capture names.
     /// Only these can be ambiguous with it. `None` if the table cannot tell.
-    pub(crate) fn with_shape_of(
+    pub fn with_shape_of(
         &self,
         matcher: &RouteMatcher,
     ) -> Option<impl Iterator<Item = &Arc<Route>>> {

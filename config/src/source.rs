@@ -91,7 +91,7 @@ impl ConfigSource for WithoutExternalValues<'_> {
 }
 
 /// A configuration source with the environment variables of another source, and none of its files.
-pub(crate) struct OnlyVariables<'s>(pub(crate) &'s dyn ConfigSource);
+pub struct OnlyVariables<'s>(pub &'s dyn ConfigSource);
 
 impl ConfigSource for OnlyVariables<'_> {
     fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
@@ -112,7 +112,7 @@ impl ConfigSource for OnlyVariables<'_> {
 }
 
 /// Returns the text of an I/O error in lower case and without its number.
-pub(crate) fn io_error_text(error: &io::Error) -> String {
+pub fn io_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_string(),
         io::ErrorKind::PermissionDenied => "permission denied".to_string(),

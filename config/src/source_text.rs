@@ -6,7 +6,7 @@
 
 mod recovery;
 
-pub(crate) use recovery::RecoveredToml;
+pub use recovery::RecoveredToml;
 
 use crate::documents::split_document_path;
 use fnv::FnvBuildHasher;
@@ -24,9 +24,9 @@ pub(crate) const SHOWN_LINE_MAX: usize = 1_000;
 /// A byte range in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
-    pub(crate) file: u32,
-    pub(crate) start: u32,
-    pub(crate) end: u32,
+    pub file: u32,
+    pub start: u32,
+    pub end: u32,
 }
 
 impl Span {
@@ -44,7 +44,7 @@ impl Span {
 #[derive(Clone, Copy, Debug)]
 pub struct Spanned<T> {
     pub value: T,
-    pub(crate) at: Span,
+    pub at: Span,
 }
 
 impl<T> std::ops::Deref for Spanned<T> {
@@ -56,7 +56,7 @@ impl<T> std::ops::Deref for Spanned<T> {
 }
 
 #[derive(Debug)]
-pub(crate) struct SourceText {
+pub struct SourceText {
     path: Arc<PathBuf>,
     text: Arc<str>,
     /// The byte offset of each line.
@@ -70,7 +70,7 @@ const FIRST_IN_DOCUMENTS: u32 = 1 << 31;
 /// The ids of the source files of cluster-stored configuration documents. A path keeps its id from
 /// one build of the configuration to the next, so that spans stay valid.
 #[derive(Debug, Default)]
-pub(crate) struct FileNumbers {
+pub struct FileNumbers {
     by_path: HashMap<PathBuf, u32>,
     given: u32,
 }
@@ -83,12 +83,12 @@ impl FileNumbers {
         })
     }
 
-    pub(crate) fn retain(&mut self, is_used: impl Fn(u32) -> bool) {
+    pub fn retain(&mut self, is_used: impl Fn(u32) -> bool) {
         self.by_path.retain(|_, file| is_used(*file));
     }
 
     /// Whether the ids for configuration source files are running out. No id is used twice.
-    pub(crate) fn is_running_out(&self) -> bool {
+    pub fn is_running_out(&self) -> bool {
         self.given > FIRST_IN_DOCUMENTS / 2
     }
 }
@@ -115,7 +115,7 @@ pub struct SourceTexts {
 
 /// A span of a configuration file that contains or refers to a possible secret.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SecretPlace {
+pub enum SecretPlace {
     /// The secret is written literally in this span of a configuration file.
     Written(Span),
     /// The configuration value in this span comes from an environment variable or a local file.
@@ -125,7 +125,7 @@ pub(crate) enum SecretPlace {
 /// A checkpoint with the numbers of source files and secrets recorded so far, used to find those
 /// added later.
 #[derive(Clone, Copy)]
-pub(crate) struct TextsMark {
+pub struct TextsMark {
     files: usize,
     secrets: usize,
 }
@@ -160,7 +160,7 @@ impl SourceTexts {
 
     /// Adds a source file unless it was already added: a configuration document may be read a
     /// second time for its routes.
-    pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
+    pub fn insert(&mut self, file: u32, text: Arc<SourceText>) {
         if file < FIRST_IN_DOCUMENTS
             || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len()
         {
@@ -171,7 +171,7 @@ impl SourceTexts {
     /// Returns a copy with the node's own source files and those whose number `is_wanted`, for
     /// reading one more configuration document. That document's files get numbers that no other
     /// has.
-    pub(crate) fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
+    pub fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
         let is_kept = |file: u32| file < FIRST_IN_DOCUMENTS || is_wanted(file);
         let mut kept = Self {
             numbers: Some(FileNumbers {
@@ -195,15 +195,15 @@ impl SourceTexts {
 
     /// Makes the source files added from now on count as files of cluster-stored documents,
     /// numbered by `numbers`.
-    pub(crate) fn begin_documents(&mut self, numbers: FileNumbers) {
+    pub fn begin_documents(&mut self, numbers: FileNumbers) {
         self.numbers = Some(numbers);
     }
 
-    pub(crate) fn end_documents(&mut self) -> FileNumbers {
+    pub fn end_documents(&mut self) -> FileNumbers {
         self.numbers.take().unwrap_or_default()
     }
 
-    pub(crate) fn mark(&self) -> TextsMark {
+    pub fn mark(&self) -> TextsMark {
         TextsMark {
             files: self.all.len(),
             secrets: self.secrets.len(),
@@ -212,7 +212,7 @@ impl SourceTexts {
 
     /// Returns the configuration source files and the spans of secrets that were recorded since the
     /// checkpoint `mark`.
-    pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
+    pub fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
         (
             self.all[mark.files..].to_vec(),
             self.secrets[mark.secrets..].to_vec(),
@@ -237,12 +237,12 @@ impl SourceTexts {
         (self.document_of(file), self.position(file))
     }
 
-    pub(crate) fn path(&self, file: u32) -> &Path {
+    pub fn path(&self, file: u32) -> &Path {
         &self.get(file).path
     }
 
     /// Returns path and text of the main file and of its includes.
-    pub(crate) fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
+    pub fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
         self.all
             .iter()
             .map(|(_, source)| ((*source.path).clone(), Arc::clone(&source.text)))
@@ -250,7 +250,7 @@ impl SourceTexts {
     }
 
     /// Returns whether a file contains only whitespace and comments.
-    pub(crate) fn is_blank(&self, file: u32) -> bool {
+    pub fn is_blank(&self, file: u32) -> bool {
         self.get(file)
             .text
             .lines()
@@ -259,14 +259,14 @@ impl SourceTexts {
 
     /// Returns the name of the cluster-stored configuration document that a file belongs to, or
     /// `None` for the node's own files.
-    pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
+    pub fn document_of(&self, file: u32) -> Option<&str> {
         if file < FIRST_IN_DOCUMENTS {
             return None;
         }
         split_document_path(self.path(file)).map(|(document, _)| document)
     }
 
-    pub(crate) fn text(&self, at: Span) -> &str {
+    pub fn text(&self, at: Span) -> &str {
         self.get(at.file)
             .text
             .get(at.start as usize..at.end as usize)
@@ -275,17 +275,17 @@ impl SourceTexts {
 
     /// Marks a span of a configuration file as secret, so that it is masked wherever its line is
     /// shown.
-    pub(crate) fn mark_secret(&mut self, at: Span) {
+    pub fn mark_secret(&mut self, at: Span) {
         self.add_secret(SecretPlace::Written(at));
     }
 
     /// Records that a value comes from an environment variable or a local file, so that no error or
     /// warning about a configuration document quotes it.
-    pub(crate) fn mark_external(&mut self, at: Span) {
+    pub fn mark_external(&mut self, at: Span) {
         self.add_secret(SecretPlace::External(at));
     }
 
-    pub(crate) fn add_secret(&mut self, secret: SecretPlace) {
+    pub fn add_secret(&mut self, secret: SecretPlace) {
         self.secrets.push(secret);
         if let SecretPlace::External(at) = secret {
             self.external.insert(at);
@@ -294,7 +294,7 @@ impl SourceTexts {
 
     /// Whether a span is, or lies within, a configuration value that comes from an environment
     /// variable or a local file.
-    pub(crate) fn is_external(&self, at: Span) -> bool {
+    pub fn is_external(&self, at: Span) -> bool {
         let nearest = self
             .external
             .range(
@@ -307,12 +307,12 @@ impl SourceTexts {
         nearest.is_some_and(|value| value.file == at.file && value.end >= at.end)
     }
 
-    pub(crate) fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
+    pub fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
         self.damaged
             .extend(sections.into_iter().map(|section| Span::new(file, section)));
     }
 
-    pub(crate) fn is_damaged(&self, at: Span) -> bool {
+    pub fn is_damaged(&self, at: Span) -> bool {
         self.damaged.iter().any(|section| {
             section.file == at.file && (section.start..section.end).contains(&at.start)
         })
@@ -320,7 +320,7 @@ impl SourceTexts {
 
     /// Returns the span of `range` within a string value, or that of the whole string if it
     /// contains escapes.
-    pub(crate) fn subspan(&self, at: Span, value: &str, range: Range<usize>) -> Span {
+    pub fn subspan(&self, at: Span, value: &str, range: Range<usize>) -> Span {
         let written = self.text(at);
         let quoted =
             written.len() == value.len() + 2 && written.get(1..written.len() - 1) == Some(value);
@@ -335,7 +335,7 @@ impl SourceTexts {
         }
     }
 
-    pub(crate) fn place(&self, at: Span) -> SourceLocation {
+    pub fn place(&self, at: Span) -> SourceLocation {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
         let end = source.text.ceil_char_boundary(at.start as usize);
@@ -349,7 +349,7 @@ impl SourceTexts {
     }
 
     /// Returns the number of characters that a span covers on its first line; at least 1.
-    pub(crate) fn length(&self, at: Span) -> u32 {
+    pub fn length(&self, at: Span) -> u32 {
         let source = self.get(at.file);
         let (line, _) = source.line_of(at.start as usize);
         let end = source.line_end(line).min(at.end as usize);

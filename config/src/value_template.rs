@@ -49,7 +49,7 @@ pub struct LookupField {
 
 impl LookupField {
     /// Parses `NAME.FIELD.FIELD`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text.split('.').any(str::is_empty) {
             return None;
         }
@@ -71,7 +71,7 @@ impl fmt::Display for LookupField {
 
 impl ValueTemplate {
     /// The placeholders that have a prefix, such as `header.NAME`, as error messages list them.
-    pub(crate) const PREFIXED_NAMES: [&str; 7] = [
+    pub const PREFIXED_NAMES: [&str; 7] = [
         "header.NAME",
         "cookie.NAME",
         "query.NAME",
@@ -98,7 +98,7 @@ impl ValueTemplatePart {
     }
 
     /// Whether `request.path` may have this value as a segment.
-    pub(crate) fn may_be_in_path(&self) -> bool {
+    pub fn may_be_in_path(&self) -> bool {
         self.is_of_identity() || matches!(self, Self::Lookup(_) | Self::Sent(SentValue::Query(_)))
     }
 

@@ -102,7 +102,7 @@ impl VaultSecret {
 
     /// Returns the Key Vault URL of the secret without a version, which refers to its current
     /// version.
-    pub(crate) fn without_version(&self) -> &str {
+    pub fn without_version(&self) -> &str {
         self.0
             .match_indices('/')
             .nth(4)

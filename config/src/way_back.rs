@@ -21,11 +21,11 @@ use std::{
 pub struct WayBack {
     service: ServiceName,
     listener: ListenerName,
-    pub(crate) effect: Effect,
+    pub effect: Effect,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
+pub enum Effect {
     Loop,
     PassesRules,
     HidesCallers,
@@ -51,10 +51,10 @@ impl fmt::Display for WayBack {
 }
 
 /// The parts of a configuration that decide what becomes of a connection to the node.
-pub(crate) struct OwnNode<'g> {
-    pub(crate) listeners: Vec<&'g Arc<ListenerConfig>>,
-    pub(crate) table: &'g RoutingTable,
-    pub(crate) node: &'g NodeConfig,
+pub struct OwnNode<'g> {
+    pub listeners: Vec<&'g Arc<ListenerConfig>>,
+    pub table: &'g RoutingTable,
+    pub node: &'g NodeConfig,
 }
 
 impl GatewayConfig {
@@ -89,7 +89,7 @@ impl GatewayConfig {
 impl OwnNode<'_> {
     /// Returns the ways from the services of a tunnel to the listeners of the node, as far as their
     /// addresses are known without DNS.
-    pub(crate) fn ways_back(&self, tunnel: &Route) -> Vec<WayBack> {
+    pub fn ways_back(&self, tunnel: &Route) -> Vec<WayBack> {
         let mut ways = Vec::new();
         for service in tunnel.sides() {
             let targets = self.listeners.iter();

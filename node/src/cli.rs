@@ -64,16 +64,12 @@ mod versions;
 pub use error::meaning as explain_error;
 pub use help::grouped_command;
 
-use crate::{
-    StartError,
-    lifecycle::problem_counts::{ProblemCounts, count},
-};
 use ::{cluster::World, config::ConfigProblem};
 use clap::{Command, FromArgMatches, Parser, Subcommand, ValueEnum};
-use data_plane::{
-    outbound::key_vault::KeyVault,
-    world::{InheritedSockets, RealWorld},
-};
+use lifecycle::problem_counts::{ProblemCounts, count};
+use live::start_error::StartError;
+use outbound::key_vault::KeyVault;
+use real_world::{InheritedSockets, RealWorld};
 use std::{
     collections::HashMap,
     ffi::OsString,
@@ -435,10 +431,10 @@ impl CliContext {
         sockets: InheritedSockets,
     ) -> Self {
         let environment = Arc::new(environment);
-        let log = data_plane::telemetry::log::to_standard_error();
+        let log = telemetry::log::to_standard_error();
         let key_vault = Arc::new(KeyVault::new(
             environment.clone(),
-            ::config::key_vault_access,
+            config_reader::key_vault_access,
             log.clone(),
         ));
         let sockets = Arc::new(sockets);
@@ -497,11 +493,11 @@ impl CliContext {
     }
 
     /// Reads a configuration file with all files that it refers to.
-    fn load(&self, path: &Path) -> ::config::LoadResult {
+    fn load(&self, path: &Path) -> config_reader::LoadResult {
         self.files(path).load(&*self.world)
     }
 
-    fn files(&self, path: &Path) -> crate::lifecycle::reload::ConfigFiles {
+    fn files(&self, path: &Path) -> lifecycle::reload::ConfigFiles {
         self.key_vault.use_settings_of(path);
         let mut environment = self.environment.clone();
         if self.is_installed(path)
@@ -517,7 +513,7 @@ impl CliContext {
             );
         }
 
-        crate::lifecycle::reload::ConfigFiles {
+        lifecycle::reload::ConfigFiles {
             path: path.to_path_buf(),
             environment,
         }

@@ -4,23 +4,13 @@
 //! Request handling runs only code from `data_plane` and none from this crate, so `cargo install`
 //! optimises this crate for size.
 
-pub mod admin;
-mod backup_report;
 pub mod cli;
-mod documents;
-pub mod lifecycle;
-mod node;
-mod objects;
 
-#[cfg(test)]
-#[path = "../../tests/support/inputs.rs"]
-mod inputs;
-
-pub use data_plane::live::drain::ShutdownMode;
-pub use data_plane::live::start_error::{StartError, StartProblem};
-pub use data_plane::outbound::http_client::ProxySettings;
-pub use data_plane::world::workers::WorkerSet;
 pub use lifecycle::dry_run::{DryRun, FileReport, check_files};
 pub use lifecycle::running_node::RunningNode;
 pub use lifecycle::saved_configuration::load_saved_configuration;
 pub use lifecycle::startup::{StartOptions, start, start_with_options};
+pub use live::drain::ShutdownMode;
+pub use live::start_error::{StartError, StartProblem};
+pub use outbound::http_client::ProxySettings;
+pub use real_world::workers::WorkerSet;

@@ -12,7 +12,7 @@ fn main() -> ExitCode {
 
     // Freed memory goes back to the system after one second instead of four.
     mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
-    data_plane::world::allocator::set_memory_release(|| mimalloc::collect(false));
+    real_world::allocator::set_memory_release(|| mimalloc::collect(false));
 
     // Every connection needs a file descriptor. If the limit cannot be raised, listeners pause
     // whenever none is left.
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 
     // Our own code passes its crypto provider explicitly. Dependencies may need a default.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let sockets = data_plane::world::InheritedSockets::take();
+    let sockets = real_world::InheritedSockets::take();
     node::cli::main(std::env::args_os(), environment(), sockets).into()
 }
 
@@ -33,6 +33,6 @@ fn environment() -> HashMap<String, String> {
         .nodename()
         .to_string_lossy()
         .into_owned();
-    variables.insert(config::HOST_NAME_VARIABLE.into(), host_name);
+    variables.insert(config_reader::HOST_NAME_VARIABLE.into(), host_name);
     variables
 }

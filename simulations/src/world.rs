@@ -104,7 +104,7 @@ impl SimWorld {
             open: AtomicUsize::new(0),
             dialed: Mutex::default(),
             listening: AtomicUsize::new(0),
-            log: data_plane::telemetry::log::to_standard_error_without_thread(),
+            log: telemetry::log::to_standard_error_without_thread(),
         }))
     }
 

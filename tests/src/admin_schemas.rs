@@ -17,8 +17,7 @@ thread_local! {
     static LISTENERS: RefCell<Vec<SocketAddr>> = const { RefCell::new(Vec::new()) };
 }
 
-static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| as_json_schema(node::admin::openapi_document()));
+static DOCUMENT: LazyLock<Value> = LazyLock::new(|| as_json_schema(admin::openapi_document()));
 
 /// The compiled validators, by the location of their schema in the OpenAPI document.
 static VALIDATORS: Mutex<BTreeMap<String, Arc<Validator>>> = Mutex::new(BTreeMap::new());

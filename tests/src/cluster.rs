@@ -16,14 +16,12 @@ use cluster::{
     keyring::{Keyring, SecretKey},
     store::{NodeStore, RegionAuthority, StoreError},
 };
-use data_plane::{
-    membership::{
-        authority::{CertificateSigner, RootAuthority},
-        enrolment::EnrolmentServer,
-    },
-    world::RealWorld,
+use membership::{
+    authority::{CertificateSigner, RootAuthority},
+    enrolment::EnrolmentServer,
 };
 use node::{RunningNode, StartError, StartOptions};
+use real_world::RealWorld;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -350,7 +348,7 @@ impl Seat {
         gateway.cache.wait += self.given.extra_answer_time;
 
         let mut runner = NodeRunner::new();
-        let started = runner.spawn(node::lifecycle::startup::start_with_options(
+        let started = runner.spawn(lifecycle::startup::start_with_options(
             world,
             gateway,
             self.given.clone(),

@@ -1,6 +1,7 @@
 //! A node on loopback, started from the text of a configuration.
 
-use config::{LoadResult, OsSource, STATE_DIR_VARIABLE};
+use config::{OsSource, STATE_DIR_VARIABLE};
+use config_reader::LoadResult;
 use node::{RunningNode, StartError};
 use std::{
     cell::RefCell,
@@ -184,7 +185,7 @@ pub(crate) fn read_as(
         OsSource::new(variables.map(|(name, value)| (name.to_string(), value.to_string())));
     let LoadResult {
         gateway, problems, ..
-    } = config::load_text(file, &whole(text), &source);
+    } = config_reader::load_text(file, &whole(text), &source);
 
     gateway.ok_or_else(|| {
         problems

@@ -2,7 +2,7 @@
 
 use crate::real_world::pass_to_real;
 use cluster::{Disk, DiskFile, FileStamp, World};
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use std::{
     io,
     path::{Path, PathBuf},

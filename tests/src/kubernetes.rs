@@ -11,7 +11,7 @@ use crate::{
     wait::{START_TIMEOUT, look_for, within},
 };
 use cluster::{BoxFuture, BoxStream, World};
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use serde_json::Value;
 use std::{
     fs, io,

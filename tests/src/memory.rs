@@ -21,7 +21,7 @@ use cluster::{
     dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse},
     log::NodeLog,
 };
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -32,7 +32,7 @@ use std::{
 /// Returns a world for one node: in memory if the test's clock is paused, and the real one
 /// otherwise.
 pub fn world() -> Arc<dyn World> {
-    let real = RealWorld::new().with_log(data_plane::telemetry::log::to_standard_error());
+    let real = RealWorld::new().with_log(telemetry::log::to_standard_error());
     match Network::of_test() {
         Some(network) => Arc::new(MemoryWorld {
             real,

@@ -35,14 +35,14 @@ const METADATA_NAMES: [&str; 6] = [
 /// An entry of `addresses` in `[[config.allow]]`, which configuration documents may reach: a
 /// network, or an address with or without a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct AllowedAddress {
+pub struct AllowedAddress {
     network: IpNet,
     /// The allowed port; `None` means any port.
     port: Option<u16>,
 }
 
 impl AllowedAddress {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let network = text
             .parse()
             .ok()

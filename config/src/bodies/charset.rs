@@ -18,7 +18,7 @@ impl Charset {
         last: char::MAX,
     };
 
-    pub(crate) fn named(label: &str) -> Option<Self> {
+    pub fn named(label: &str) -> Option<Self> {
         let encoding = Encoding::for_label(label.as_bytes()).filter(|it| *it != REPLACEMENT)?;
         let last = match &*label.to_ascii_lowercase() {
             "ascii" | "us-ascii" | "ansi_x3.4-1968" => '\x7f',
@@ -29,7 +29,7 @@ impl Charset {
         Some(Self { encoding, last })
     }
 
-    pub(crate) fn has(self, sign: char) -> bool {
+    pub fn has(self, sign: char) -> bool {
         // Japanese encoders write a similar character for some, even `\` for `¥`.
         let is_mapped = || {
             let mut text = [0; 4];

@@ -19,18 +19,18 @@ pub(super) const UNRESOLVED: &str = "cannot resolve `$ref`";
 /// A JSON or YAML file and all local files that it refers to, by their paths relative to the
 /// configuration's directory.
 pub struct JsonFiles {
-    pub(crate) main: PathBuf,
+    pub main: PathBuf,
     /// The parsed files by path. The error says why a file cannot be read. That matters only if a
     /// reference to it is followed.
-    pub(crate) files: BTreeMap<PathBuf, Result<Arc<ParsedFile>, String>>,
-    pub(crate) hash: u64,
+    pub files: BTreeMap<PathBuf, Result<Arc<ParsedFile>, String>>,
+    pub hash: u64,
 }
 
-pub(crate) struct ParsedFile {
-    pub(crate) value: Value,
-    pub(crate) hash: u64,
+pub struct ParsedFile {
+    pub value: Value,
+    pub hash: u64,
     /// The local files that this file's `$ref`s name, as written.
-    pub(crate) references: BTreeSet<String>,
+    pub references: BTreeSet<String>,
 }
 
 /// A JSON value with the file that it is in, against which its `$ref`s are resolved.
@@ -65,7 +65,7 @@ impl<'f> Located<'f> {
         self.with(&self.value[name])
     }
 
-    pub(crate) fn with(self, value: &'f Value) -> Self {
+    pub fn with(self, value: &'f Value) -> Self {
         Self { value, ..self }
     }
 
@@ -227,13 +227,13 @@ fn is_local(name: &str) -> bool {
 }
 
 /// Returns the path of the file that a `$ref` in `file` names.
-pub(crate) fn beside(file: &Path, name: &str) -> PathBuf {
+pub fn beside(file: &Path, name: &str) -> PathBuf {
     let name = String::from_utf8_lossy(&percent::decode(name.as_bytes())).into_owned();
     without_dots(&file.parent().unwrap_or(Path::new("")).join(name))
 }
 
 /// Parses a text as JSON or as YAML, whichever it is.
-pub(crate) fn parse_text(text: &str) -> Result<Value, FileMistake> {
+pub fn parse_text(text: &str) -> Result<Value, FileMistake> {
     let text = strip_bom(text);
     let yaml = || yaml::parse(text);
     if !text.trim_start().starts_with('{') {
@@ -256,7 +256,7 @@ pub(crate) fn parse_text(text: &str) -> Result<Value, FileMistake> {
 }
 
 /// Adds the local files that the `$ref`s in a value name to `found`.
-pub(crate) fn collect_references(value: &Value, found: &mut BTreeSet<String>) {
+pub fn collect_references(value: &Value, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(members) => {
             let name = members

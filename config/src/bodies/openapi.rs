@@ -119,7 +119,7 @@ pub struct ApiForm {
 impl ApiDocument {
     /// Compiles an OpenAPI document from its parsed files. The error is a message and a hint for
     /// the operator.
-    pub(crate) fn of_files(
+    pub fn of_files(
         file: &str,
         files: &JsonFiles,
         rules: &DocumentRules,
@@ -281,7 +281,7 @@ impl ApiOperation {
 
     /// Whether a key in a route's `operations` names this operation: by method and path, by name,
     /// or by `operationId`.
-    pub(crate) fn is_named(&self, key: &str) -> bool {
+    pub fn is_named(&self, key: &str) -> bool {
         let by_path = key
             .split_once(' ')
             .is_some_and(|(method, path)| self.method == method && *self.path.text == *path);

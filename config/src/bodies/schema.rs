@@ -64,7 +64,7 @@ impl SchemaViolation {
 impl BodySchema {
     /// Compiles the JSON Schema in the main file, with the files that it refers to. The error is a
     /// sentence for the operator.
-    pub(crate) fn of_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
+    pub fn of_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
         let root = files.root().value;
         if root.get("openapi").is_some() {
             return Err("the file is an OpenAPI document; use `openapi` instead".to_string());
@@ -205,7 +205,7 @@ impl BodySchema {
     }
 
     /// Returns the names of the string formats that can be checked.
-    pub(crate) fn formats() -> Vec<String> {
+    pub fn formats() -> Vec<String> {
         options(&FormatRules::default())
             .known_formats(Draft::Draft202012)
             .into_iter()

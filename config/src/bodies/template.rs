@@ -57,7 +57,7 @@ pub struct BodyTemplate {
     source: Arc<str>,
     variables: BTreeSet<String>,
     /// The lookups that the template names, as in `lookup.account`.
-    pub(crate) lookups: BTreeSet<Arc<str>>,
+    pub lookups: BTreeSet<Arc<str>>,
     sets_status: bool,
     environment: Environment<'static>,
 }
@@ -127,7 +127,7 @@ fn member_at_start(text: &str) -> Option<&str> {
 impl BodyTemplate {
     /// Compiles a body template, or returns its mistakes. `path` is the route's match, whose
     /// captures the template may name.
-    pub(crate) fn compile(
+    pub fn compile(
         (file, source): (Arc<str>, Arc<str>),
         (content_type, format): (HeaderValue, BodyFormat),
         path: Option<&PathPattern>,
@@ -218,7 +218,7 @@ impl BodyTemplate {
 
     /// Returns the names that follow each `lookup` in the template, as in `lookup.account.name`.
     /// The library's list of variables will not do: it lacks those in a slice.
-    pub(crate) fn lookup_paths(&self) -> impl Iterator<Item = Arc<[Box<str>]>> {
+    pub fn lookup_paths(&self) -> impl Iterator<Item = Arc<[Box<str>]>> {
         let source = if self.reads_lookups() {
             &*self.source
         } else {

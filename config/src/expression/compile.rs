@@ -50,7 +50,7 @@ const KEY_HELP: &str = "use hmac.sha256(env('NAME'), text) or hmac.sha256(file('
 type Checked = Result<ValueType, PatternError>;
 
 impl Expression {
-    pub(crate) fn compile(
+    pub fn compile(
         text: &str,
         wanted: Wanted,
         is_masked: bool,

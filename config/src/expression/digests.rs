@@ -26,13 +26,13 @@ pub(super) const GROWING: [&str; 3] = ["base64.encode", "base64url.encode", "hex
 
 /// Where an expression says that a key is.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyReference {
+pub struct KeyReference {
     /// `env`, `file` or `key_vault`, as in a reference of the configuration.
-    pub(crate) source: String,
-    pub(crate) name: String,
+    pub source: String,
+    pub name: String,
     pub(super) encoding: Option<Encoding>,
     /// The byte range in the expression's text.
-    pub(crate) range: Range<usize>,
+    pub range: Range<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub(super) enum Encoding {
 }
 
 #[derive(Clone)]
-pub(crate) struct HmacKey {
+pub struct HmacKey {
     bytes: Arc<[u8]>,
     key: Arc<hmac::Key>,
 }
@@ -78,7 +78,7 @@ impl Encoding {
 impl KeyReference {
     /// Makes the key from the text that the reference points to. `None` if that does not have the
     /// encoding that the expression names.
-    pub(crate) fn key(&self, text: &str) -> Option<HmacKey> {
+    pub fn key(&self, text: &str) -> Option<HmacKey> {
         match self.encoding {
             Some(encoding) => Some(HmacKey::new(&encoding.decode(text.as_bytes())?)),
             None => Some(HmacKey::new(text.as_bytes())),
@@ -87,7 +87,7 @@ impl KeyReference {
 }
 
 impl HmacKey {
-    pub(crate) fn new(bytes: &[u8]) -> Self {
+    pub fn new(bytes: &[u8]) -> Self {
         Self {
             bytes: bytes.into(),
             key: Arc::new(hmac::Key::new(hmac::HMAC_SHA256, bytes)),

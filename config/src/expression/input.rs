@@ -30,9 +30,9 @@ pub struct InputRead {
     pub input: Input,
     pub form: InputForm,
     /// The fields of a lookup that are selected right there, as in `lookup.account.owner.name`.
-    pub(crate) steps: Vec<Box<str>>,
+    pub steps: Vec<Box<str>>,
     /// The byte range in the CEL expression's source text at which the request value is read.
-    pub(crate) range: Range<usize>,
+    pub range: Range<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,7 +172,7 @@ impl Input {
     }
 
     /// Whether this input reveals something about the caller.
-    pub(crate) fn is_personal(&self) -> bool {
+    pub fn is_personal(&self) -> bool {
         self.needs_identity()
             || matches!(
                 self,

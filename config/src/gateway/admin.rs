@@ -116,7 +116,7 @@ const PATTERNS_MAX: usize = 32;
 const PATTERN_LENGTH_MAX: usize = 200;
 
 /// Checks a pattern for names of documents, such as `orders*`. The error says what would be right.
-pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
+pub fn check_document_pattern(pattern: &str) -> Result<(), String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~/*".contains(&byte);
     if (1..=PATTERN_LENGTH_MAX).contains(&pattern.len()) && pattern.bytes().all(is_plain) {
         return Ok(());

@@ -98,7 +98,7 @@ impl HeaderEdits {
 impl RequestRewrite {
     /// Returns these changes without the parameters that `later` does not keep. `later` is for
     /// another service.
-    pub(crate) fn kept_by(&self, later: &Self) -> Self {
+    pub fn kept_by(&self, later: &Self) -> Self {
         let mut kept = self.clone();
         kept.query_set
             .retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
@@ -112,7 +112,7 @@ impl RequestRewrite {
     /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A
     /// header or parameter that `later` removes or sets is not set first, because its value may be
     /// the secret for another service.
-    pub(crate) fn then(&self, later: Self) -> Self {
+    pub fn then(&self, later: Self) -> Self {
         let (mut headers, mut query_set, mut query_templates) = (
             self.headers.clone(),
             self.query_set.clone(),
@@ -144,7 +144,7 @@ impl RequestRewrite {
 
 impl ResponseRewrite {
     /// Returns these response changes followed by `later`.
-    pub(crate) fn then(&self, later: Self) -> Self {
+    pub fn then(&self, later: Self) -> Self {
         Self {
             headers: self.headers.then(later.headers),
             body: chained(&self.body, later.body),

@@ -55,7 +55,7 @@ pub enum ClientNames {
 }
 
 /// The name prefix of a provider that is only for operators. No name in a file has a colon.
-pub(crate) const OPERATORS_PREFIX: &str = "operators:";
+pub const OPERATORS_PREFIX: &str = "operators:";
 
 impl AuthProvider {
     /// Whether the provider only authenticates operators of the admin API, and no route uses it.
@@ -529,7 +529,7 @@ impl Requirements {
         values.map(|value| &**value)
     }
 
-    pub(crate) fn add(&mut self, more: &Self) {
+    pub fn add(&mut self, more: &Self) {
         for required in &more.0 {
             let of_same_kind =
                 |own: &&mut RequiredValues| *own == required || !own.any && !required.any;

@@ -54,7 +54,7 @@ impl BanCause {
     /// Returns `None` for a code that a ban rule cannot count. It can count all errors that the
     /// caller causes, except the refusal by a ban and errors for a request head that cannot be
     /// parsed.
-    pub(crate) fn of_code(code: ErrorCode) -> Option<Self> {
+    pub fn of_code(code: ErrorCode) -> Option<Self> {
         match code {
             ErrorCode::Banned
             | ErrorCode::HeadTooSlow

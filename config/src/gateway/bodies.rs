@@ -203,7 +203,7 @@ impl Route {
     /// Returns a matcher for the requests that callers send for this route's OpenAPI operation. It
     /// may match more requests, for example if `request.path` replaces the path, so that the
     /// callers' paths cannot be derived from the operation's.
-    pub(crate) fn operation_matcher(&self) -> Option<RouteMatcher> {
+    pub fn operation_matcher(&self) -> Option<RouteMatcher> {
         let operation = self.operation.as_ref()?;
         let mut matcher = RouteMatcher::clone(&self.matcher);
         let document = &operation.document;

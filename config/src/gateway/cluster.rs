@@ -32,7 +32,7 @@ pub struct ClusterConfig {
 
 impl ClusterConfig {
     /// Returns the settings without those that a reload can change.
-    pub(crate) fn at_startup(&self) -> Self {
+    pub fn at_startup(&self) -> Self {
         Self {
             only_replica: false,
             ..self.clone()

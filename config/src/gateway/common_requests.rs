@@ -9,20 +9,20 @@ use crate::{
 };
 use http::Method;
 
-pub(crate) struct CommonRequests<'a> {
+pub struct CommonRequests<'a> {
     both: [&'a RouteMatcher; 2],
-    pub(crate) path: PathPattern,
+    pub path: PathPattern,
     /// The single path that both routes match, if their common pattern has only literal segments.
     only_path: Option<String>,
     /// The methods that both routes match. Empty means any.
-    pub(crate) methods: Vec<&'a Method>,
+    pub methods: Vec<&'a Method>,
     /// The listeners that both routes match. Empty means any.
     listeners: Vec<&'a ListenerName>,
 }
 
 impl<'a> CommonRequests<'a> {
     /// Returns the requests that match both `a` and `b`, or `None` if there are none.
-    pub(crate) fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
+    pub fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
         if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
             return None;
         }
@@ -64,10 +64,7 @@ impl<'a> CommonRequests<'a> {
 
     /// Whether every request in this intersection of two routes also matches one of `routes`.
     /// Different routes may cover different methods.
-    pub(crate) fn are_matched_by<'m>(
-        &self,
-        routes: impl Iterator<Item = &'m RouteMatcher>,
-    ) -> bool {
+    pub fn are_matched_by<'m>(&self, routes: impl Iterator<Item = &'m RouteMatcher>) -> bool {
         let routes: Vec<_> = routes
             .filter(|route| self.meet_all_but_methods(route))
             .collect();
@@ -127,7 +124,7 @@ impl<'a> CommonRequests<'a> {
 
 /// Returns the intersection of two lists, where an empty list means everything. `None` if they have
 /// nothing in common.
-pub(crate) fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
+pub fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
     if a.is_empty() || b.is_empty() {
         return Some(a.iter().chain(b).collect());
     }
@@ -193,7 +190,7 @@ fn has_beginning(text: &str, begins: &str, in_any_case: bool) -> bool {
 }
 
 /// Whether `outer` matches every path that `inner` matches.
-pub(crate) fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool {
+pub fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool {
     let length = match outer.catch_all {
         Some(_) => outer.segments.len() <= inner.segments.len(),
         None => outer.segments.len() == inner.segments.len() && inner.catch_all.is_none(),
@@ -253,7 +250,7 @@ fn are_same<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool 
 }
 
 /// Whether two matchers have the same conditions and priority.
-pub(crate) fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
+pub fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     (&a.host, &a.path, &a.methods, &a.listeners, a.priority)
         == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
         && (&a.http_only_hosts, a.ignores_case) == (&b.http_only_hosts, b.ignores_case)

@@ -23,7 +23,7 @@ impl ConfigSettings {
     /// Whether two `[config]` sections differ in a way that affects the running node.
     /// `[[config.allow]]` is ignored while the node serves its own file instead of the cluster's
     /// documents, although it does apply to a proposed configuration that is checked on the node.
-    pub(crate) fn differs_in_effect(&self, other: &Self) -> bool {
+    pub fn differs_in_effect(&self, other: &Self) -> bool {
         let Self {
             source,
             trial,

@@ -17,21 +17,21 @@ use std::{fmt, sync::Arc};
 
 /// The route settings that its JSON description masks or leaves out, but that a reload must still
 /// compare to detect a change.
-pub(crate) struct UndescribedKeys<'r> {
+pub struct UndescribedKeys<'r> {
     /// The route's auth providers, of which its JSON description has only the names.
-    pub(crate) providers: &'r [Arc<AuthProvider>],
+    pub providers: &'r [Arc<AuthProvider>],
     pub(crate) version_routes: &'r [Arc<Route>],
     /// The request rewrite, whose secret header and query values the route's JSON description
     /// masks.
-    pub(crate) request: &'r RequestRewrite,
-    pub(crate) response: &'r ResponseRewrite,
+    pub request: &'r RequestRewrite,
+    pub response: &'r ResponseRewrite,
     /// The route's rarely used settings, including its CEL conditions. The route's JSON description
     /// masks conditions that have a value from an environment variable or a local file.
-    pub(crate) rules: &'r Option<Arc<RouteRules>>,
+    pub rules: &'r Option<Arc<RouteRules>>,
     /// The route's timeouts. Its JSON description does not say whether `first_byte` is set
     /// explicitly.
-    pub(crate) deadlines: &'r Option<Box<Deadlines>>,
-    pub(crate) is_max_body_written: bool,
+    pub deadlines: &'r Option<Box<Deadlines>>,
+    pub is_max_body_written: bool,
 }
 
 impl Route {
@@ -42,7 +42,7 @@ impl Route {
 
     /// Returns what is compared to detect a changed route: its JSON description without source
     /// locations, as the revision hashes it, and the settings that the description lacks.
-    pub(crate) fn content(&self) -> (Value, UndescribedKeys<'_>) {
+    pub fn content(&self) -> (Value, UndescribedKeys<'_>) {
         let (mut described, rest) = self.described_and_rest();
         remove_locations(&mut described);
         (described, rest)

@@ -47,7 +47,7 @@ pub enum KubernetesServicePort {
 
 impl KubernetesServicePort {
     /// Whether two ports are known to be different. A name may stand for any number.
-    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+    pub fn differs_from(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other) && self != other
     }
 }

@@ -271,7 +271,7 @@ impl CipherSuite {
 
     /// Whether `name` is the suite's IANA or OpenSSL name. Go, and so Traefik, also names the
     /// ChaCha20 suites without their hash.
-    pub(crate) fn has_name(&self, name: &str) -> bool {
+    pub fn has_name(&self, name: &str) -> bool {
         let of_go = self
             .iana_name
             .strip_suffix("_SHA256")

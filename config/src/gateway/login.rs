@@ -244,7 +244,7 @@ impl HostPattern {
     }
 
     /// Whether this pattern matches every host that `inner` matches.
-    pub(crate) fn includes(&self, inner: &Self) -> bool {
+    pub fn includes(&self, inner: &Self) -> bool {
         // No pattern has a `*` in its name, so only another wildcard matches this label.
         self.covers(&inner.to_string())
     }

@@ -28,9 +28,9 @@ pub struct LookupConfig {
     pub pass_statuses: Vec<u16>,
     pub xml: Arc<XmlConversion>,
     /// The captures that a route with this lookup must have.
-    pub(crate) captures: Vec<Arc<str>>,
+    pub captures: Vec<Arc<str>>,
     /// The placeholders such as `{key}` that a capture of the same name would make ambiguous.
-    pub(crate) variables: Vec<Arc<str>>,
+    pub variables: Vec<Arc<str>>,
     pub place: SourceLocation,
 }
 

@@ -13,11 +13,11 @@ mod transparency;
 mod tunnel;
 mod written_keys;
 
-pub(crate) use alternatives::ServiceTerms;
+pub use alternatives::ServiceTerms;
 pub use alternatives::{
     BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS, OperationSelector,
 };
-pub(crate) use answers::ErrorSelector;
+pub use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileDirectory};
 pub use content_types::content_type_of;
 pub use cost::{
@@ -27,7 +27,7 @@ pub use destinations::{Destination, Way};
 pub use identity_headers::IdentityHeaders;
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
-pub(crate) use servers::Server;
+pub use servers::Server;
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 pub use tunnel::{StartTls, TUNNEL_IDLE, TunnelHandshake, TunnelKind};
 pub use written_keys::{AccessKey, AccessKeys, WrittenKeys};
@@ -180,7 +180,7 @@ impl Route {
 
     /// Returns the route's id without its number, if the id is derived from the match and numbered
     /// because another route has it.
-    pub(crate) fn numbered_id_base(&self) -> Option<&str> {
+    pub fn numbered_id_base(&self) -> Option<&str> {
         let (base, number) = self.id.as_str().rsplit_once('-')?;
         (number.bytes().all(|byte| byte.is_ascii_digit())
             && base == route_id_from_match(&self.matcher.match_text))
@@ -194,7 +194,7 @@ impl Route {
 
     /// Whether the route forwards to a service or serves files, as opposed to only redirecting or
     /// giving a fixed response.
-    pub(crate) fn has_content(&self) -> bool {
+    pub fn has_content(&self) -> bool {
         matches!(self.action, RouteAction::Forward(_)) || self.files.is_some()
     }
 
@@ -420,7 +420,7 @@ pub enum ValueMatch {
 
 impl ValueMatch {
     /// Whether a request that meets this condition is known to meet `wanted`, for the same name.
-    pub(crate) fn implies(&self, wanted: &Self) -> bool {
+    pub fn implies(&self, wanted: &Self) -> bool {
         use ValueMatch::{Absent, Exact, Present, Regex};
 
         match (wanted, self) {
@@ -670,7 +670,7 @@ pub struct HeaderEdits {
 
 impl RedirectAction {
     /// Returns the hosts for which the redirect changes only the scheme, to https.
-    pub(crate) fn https_upgrade_hosts(&self) -> Option<HostPattern> {
+    pub fn https_upgrade_hosts(&self) -> Option<HostPattern> {
         let changes_scheme = self.scheme.as_deref() == Some("https") && self.path.is_none();
         changes_scheme.then(|| {
             self.host

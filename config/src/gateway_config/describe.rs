@@ -87,7 +87,7 @@ impl GatewayConfig {
     ///
     /// Settings of the node itself, its listeners and its admin API are left out. Whitespace,
     /// comments, order, files, and defaults that are written out do not change the hash.
-    pub(crate) fn hash_shared_parts(&self) -> Revision {
+    pub fn hash_shared_parts(&self) -> Revision {
         // One after the other: as a tree, the description of a route takes many times the memory of
         // the route.
         fn sorted(parts: impl Iterator<Item = Value>) -> Value {

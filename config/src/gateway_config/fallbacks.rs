@@ -3,8 +3,8 @@
 //!
 //! A document with an error on this node is first *kept*: the node goes on serving the previous
 //! version, with the secrets that it had then. If there is no such version, or it fails too, the
-//! document is *closed*: its routes still match their requests and answer 503 (`config/src/check/closed.rs`).
-//! `node/data_plane/src/live/snapshot/closed_routes.rs` refuses those requests.
+//! document is *closed*: its routes still match their requests and answer 503 (`config/reader/src/check/closed.rs`).
+//! `node/live/src/snapshot/closed_routes.rs` refuses those requests.
 
 use crate::{
     ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT,
@@ -34,7 +34,7 @@ pub struct Fallbacks<'a> {
 impl HeldDocuments {
     /// Makes a configuration document with an error fall back by one step: to the version that the
     /// node serves now, if there is one, and otherwise, or on a second call, to answering 503.
-    pub(crate) fn lower(&mut self, document: &str, why: String, served: &GatewayConfig) {
+    pub fn lower(&mut self, document: &str, why: String, served: &GatewayConfig) {
         let can_be_kept = served.carried.content(document).is_some()
             && !served.held.is(document, HeldState::Closed);
         let first = HeldDocument {
@@ -53,11 +53,7 @@ impl HeldDocuments {
 
     /// Makes each configuration document that has caused one of these errors fall back by one step:
     /// to its served version, or else to answering 503. Returns `false` if that cannot help.
-    pub(crate) fn lower_causes(
-        &mut self,
-        problems: &[ConfigProblem],
-        fallbacks: Fallbacks<'_>,
-    ) -> bool {
+    pub fn lower_causes(&mut self, problems: &[ConfigProblem], fallbacks: Fallbacks<'_>) -> bool {
         let mut causes: BTreeMap<&str, Vec<&ConfigProblem>> = BTreeMap::new();
         for error in problems.iter().filter(|problem| problem.is_error()) {
             let Some(cause) = self.cause(error, fallbacks.changed) else {
@@ -104,7 +100,7 @@ impl HeldDocuments {
 
     /// Returns the configuration documents to build from: the served version of each that has
     /// fallen back to it, and the current version of all others.
-    pub(crate) fn versions<'d>(
+    pub fn versions<'d>(
         &self,
         documents: &'d [Document],
         served: &GatewayConfig,
@@ -130,7 +126,7 @@ impl HeldDocuments {
             .collect()
     }
 
-    pub(crate) fn names(&self, state: HeldState) -> BTreeSet<Arc<str>> {
+    pub fn names(&self, state: HeldState) -> BTreeSet<Arc<str>> {
         self.documents
             .keys()
             .filter(|name| self.is(name, state))

@@ -31,17 +31,17 @@ pub struct HeldDocuments {
     pub documents: BTreeMap<Arc<str>, HeldDocument>,
     /// The routes that answer 503 because they belong to, or depend on, a configuration document
     /// that cannot be served.
-    pub(crate) closed_routes: HashSet<RouteId>,
+    pub closed_routes: HashSet<RouteId>,
     /// Whether a configuration document that cannot be served has an access-restricted route whose
     /// `match` cannot be parsed. It is then unknown which requests were meant for that route, and
     /// any unrestricted route might get them.
-    pub(crate) has_unplaced_route: bool,
+    pub has_unplaced_route: bool,
 }
 
 /// The files and environment variables of the node that each configuration document has read, by
 /// document name.
 #[derive(Clone, Default)]
-pub struct DocumentInputs(pub(crate) BTreeMap<Arc<str>, ExternalInputs>);
+pub struct DocumentInputs(pub BTreeMap<Arc<str>, ExternalInputs>);
 
 impl fmt::Debug for DocumentInputs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -11,10 +11,10 @@ use std::ops::Range;
 /// A rate limit that is written inline in a route instead of being defined in `[limit.NAME]`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct InlineLimit {
-    pub(crate) rate: Rate,
-    pub(crate) burst: Option<u64>,
+    pub rate: Rate,
+    pub burst: Option<u64>,
     /// The parts of the rate limit key, each with its byte range in the parsed text.
-    pub(crate) key: Vec<(KeyPart, Range<usize>)>,
+    pub key: Vec<(KeyPart, Range<usize>)>,
 }
 
 /// Returns whether a text is an inline limit and not a name. Names contain neither slashes nor

@@ -31,7 +31,7 @@ static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Returns the ranges of everything in a string that looks like a placeholder but is none.
 /// `is_replaced` says whether a name in braces is a real placeholder there.
-pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
+pub fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
     let is_real = |found: &str| {
         found
             .strip_prefix('{')
@@ -72,7 +72,7 @@ pub fn escape_lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Stri
 }
 
 /// Undoes [`escape_lookalikes`] in a text that has no placeholders.
-pub(crate) fn unescape(text: &str) -> String {
+pub fn unescape(text: &str) -> String {
     // The brace comes last, or it could become part of another escape.
     MARKS.iter().rev().fold(text.to_string(), |text, mark| {
         text.replace(&format!("{{{mark}}}"), mark)
@@ -81,7 +81,7 @@ pub(crate) fn unescape(text: &str) -> String {
 
 /// Returns the shoal placeholder that was probably meant by a mistyped one or one of another
 /// gateway, if it is known.
-pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
+pub fn meant_placeholder(lookalike: &str) -> Option<String> {
     let name = lookalike.trim_matches(|c: char| "${}()%[] .".contains(c));
     let lower = name.to_ascii_lowercase().replace('-', "_");
     let prefixes = [

@@ -14,7 +14,7 @@ const SEGMENTS_MAX: usize = 128;
 const SEGMENT_DECODED: &[u8] = b"-._~:@!$&'()*+,=";
 
 /// Parses the path of a match. The text begins with a slash.
-pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
+pub fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
     if let Some(at) = text.find(['?', '#']) {
         let help = if text[at..].starts_with('?') {
             "use `query = { name = \"value\" }`"
@@ -109,7 +109,7 @@ fn check_unique_capture(
     ))
 }
 
-pub(crate) fn is_capture_name(name: &str) -> bool {
+pub fn is_capture_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes
         .next()
@@ -293,16 +293,13 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
 
 /// A parsed path template, with the name of each capture and its byte range in the text.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ParsedPathTemplate {
-    pub(crate) template: crate::PathTemplate,
-    pub(crate) captures: Vec<(Arc<str>, Range<usize>)>,
+pub struct ParsedPathTemplate {
+    pub template: crate::PathTemplate,
+    pub captures: Vec<(Arc<str>, Range<usize>)>,
 }
 
 /// Parses a path with captures in braces. With `query`, a `?` is allowed.
-pub(crate) fn parse_path_template(
-    text: &str,
-    query: bool,
-) -> Result<ParsedPathTemplate, PatternError> {
+pub fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathTemplate, PatternError> {
     if !text.starts_with('/') {
         return Err(PatternError::new(
             codes::BAD_TEXT,

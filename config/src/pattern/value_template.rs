@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Parses a value with placeholders into a template. `None` if it has no placeholder.
-pub(crate) fn parse_value_template(
+pub fn parse_value_template(
     text: &str,
     path: &PathPattern,
     knows_lookups: bool,
@@ -45,7 +45,7 @@ pub(crate) fn parse_value_template(
 }
 
 /// Like [`placeholder`], in a value. One for a lookup is text unless `knows_lookups`.
-pub(crate) fn value_placeholder(
+pub fn value_placeholder(
     name: &str,
     path: &PathPattern,
     knows_lookups: bool,
@@ -60,7 +60,7 @@ pub(crate) fn value_placeholder(
 
 /// What a name in braces stands for. A capture of the route's path takes precedence over a request
 /// variable of the same name.
-pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplatePart> {
+pub fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplatePart> {
     if let Some(part) = ValueTemplatePart::of_prefixed_name(name) {
         Some(part)
     } else if is_capture_name(name) && path.capture_names().any(|known| known == name) {
@@ -79,7 +79,7 @@ pub fn is_request_value(name: &str) -> bool {
 impl ValueTemplatePart {
     /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if
     /// it is not a valid one.
-    pub(crate) fn of_prefixed_name(name: &str) -> Option<Self> {
+    pub fn of_prefixed_name(name: &str) -> Option<Self> {
         let (prefix, name) = name
             .split_once('.')
             .filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;
@@ -109,7 +109,7 @@ impl ValueTemplatePart {
 
 /// Whether a string is a valid claim name. Such names are often URLs, such as
 /// `https://example.com/tenant`. A dot also leads to a member of an object.
-pub(crate) fn is_claim_name(name: &str) -> bool {
+pub fn is_claim_name(name: &str) -> bool {
     (1..=256).contains(&name.len())
         && name
             .bytes()

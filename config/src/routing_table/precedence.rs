@@ -55,14 +55,14 @@ impl fmt::Display for PrecedenceReason {
 }
 
 /// Precedence of routes with the same host and path. Smaller comes first.
-pub(crate) fn predicate_precedence(matcher: &RouteMatcher) -> impl Ord + use<> {
+pub fn predicate_precedence(matcher: &RouteMatcher) -> impl Ord + use<> {
     (specificity(matcher), Reverse(matcher.priority.unwrap_or(0)))
 }
 
 /// Returns the sort key for routes with the same host and path, by method, header, query and
 /// `path_regex` conditions. Smaller comes first. Unlike [`predicate_precedence`], it ignores
 /// `priority`.
-pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reverse<usize>, bool) {
+pub fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reverse<usize>, bool) {
     if matcher.is_of_ingress {
         return (true, Reverse(0), Reverse(0), matcher.path_regex.is_none());
     }
@@ -94,7 +94,7 @@ fn segment(path: &PathPattern, index: usize) -> (u8, Reverse<usize>) {
 
 /// Compares two routes that match the same request, except for their order in the file. Less comes
 /// first.
-pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
+pub fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
     let length = a.path.segments.len().max(b.path.segments.len());
     let segments = |path| (0..=length).map(move |index| segment(path, index));
 

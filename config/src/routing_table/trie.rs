@@ -226,10 +226,10 @@ impl Trie {
 
 /// A fast hash for hosts, segments and names. Only operators add keys to these maps, so callers
 /// cannot cause collisions.
-pub(crate) type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
+pub type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
 
 #[derive(Default)]
-pub(crate) struct SegmentHasher(u64);
+pub struct SegmentHasher(u64);
 
 impl Hasher for SegmentHasher {
     fn write(&mut self, bytes: &[u8]) {

@@ -13,30 +13,30 @@ const FAULTS_MAX: usize = 50;
 
 /// A statement that is not valid TOML.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct SyntaxFault {
-    pub(crate) at: Range<usize>,
-    pub(crate) message: String,
-    pub(crate) help: Option<String>,
+pub struct SyntaxFault {
+    pub at: Range<usize>,
+    pub message: String,
+    pub help: Option<String>,
     /// For a duplicate TOML key or table header: the byte range of its first occurrence.
-    pub(crate) first_occurrence: Option<Range<usize>>,
-    pub(crate) duplicate: bool,
+    pub first_occurrence: Option<Range<usize>>,
+    pub duplicate: bool,
 }
 
 /// A TOML file whose statements with syntax errors are blanked out, so that the rest can be parsed,
 /// together with these errors.
 #[derive(Debug)]
-pub(crate) struct RecoveredToml {
+pub struct RecoveredToml {
     /// The file with every faulty statement replaced by spaces; valid TOML.
-    pub(crate) text: String,
-    pub(crate) faults: Vec<SyntaxFault>,
+    pub text: String,
+    pub faults: Vec<SyntaxFault>,
     /// The TOML sections that contain syntax errors, each from its table header to the next.
-    pub(crate) damaged: Vec<Range<usize>>,
+    pub damaged: Vec<Range<usize>>,
     /// Whether a TOML table header could not be parsed. Definitions may then seem to be missing.
-    pub(crate) lost_header: bool,
+    pub lost_header: bool,
 }
 
 impl RecoveredToml {
-    pub(crate) fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let mut parsed = Self {
             text: text.to_string(),
             faults: Vec::new(),

@@ -17,14 +17,11 @@ mod linger;
 pub mod proxy_protocol;
 mod request_line;
 
-use crate::{
-    live::{drain::DrainStage, listeners::LiveListener, pressure::PressureStep},
-    request::{connection::failures, environment::RequestEnvironment},
-    telemetry::{metrics::ConnectionRefusal, problems::requests::Symptom},
-    world::TunnelSocket,
-};
+use crate::request::{connection::failures, environment::RequestEnvironment};
 use accepted_connection::AcceptedConnection;
 use cluster::BoxStream;
+use live::{drain::DrainStage, listeners::LiveListener, pressure::PressureStep};
+use real_world::TunnelSocket;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -34,6 +31,7 @@ use std::{
     task::Poll,
     time::Duration,
 };
+use telemetry::{metrics::ConnectionRefusal, problems::requests::Symptom};
 use tokio::sync::watch;
 
 /// The pause after a failed accept, so that a node without free file descriptors does not loop.

@@ -70,12 +70,12 @@ use self::{
     step::{boxed_step, when},
     values::{sent_values, transform},
 };
-use crate::protocol::{
+use http::request::Parts;
+use http_body::Body as _;
+use protocol::{
     header_map,
     incoming_body::{IncomingBody, InterimResponses},
 };
-use http::request::Parts;
-use http_body::Body as _;
 use std::sync::Arc;
 
 /// Runs the admission stage, which decides from the head whether a request may use a route or is

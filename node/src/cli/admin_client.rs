@@ -1,7 +1,7 @@
 //! Sends an operator's command to a running node's admin API, and turns a failure into a message
 //! for the operator.
 
-pub(super) use data_plane::outbound::http_client::HostAddress;
+pub(super) use outbound::http_client::HostAddress;
 
 use super::{CliContext, CliError, Exit, Terminal, block_on, error, local_node};
 use api::{ErrorReply, Page};
@@ -9,16 +9,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use cluster::World;
 use config::{EndpointProtocol, EndpointTls};
-use data_plane::{
-    outbound::{
-        http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
-        upstream::ConnectError,
-    },
-    protocol::tls::{SystemRoots, UpstreamTls, describe_handshake_error},
-    world::resolve::NameServers,
-};
 use http::{HeaderName, Method, Request, StatusCode, header};
 use http_body_util::Full;
+use outbound::{
+    http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
+    upstream::ConnectError,
+};
+use real_world::resolve::NameServers;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{
@@ -27,6 +24,7 @@ use std::{
     sync::OnceLock,
     time::Duration,
 };
+use tls::{SystemRoots, UpstreamTls, describe_handshake_error};
 
 /// The longest response that is read, in bytes: no node sends a longer one.
 const RESPONSE_MAX: usize = 64 * 1024 * 1024;

@@ -20,7 +20,6 @@ use ::cluster::{
     store::{Backup, BackupError, BackupLabel, PASSPHRASE_MIN},
 };
 use config::{Secret, format_duration, strip_bom};
-use data_plane::{queues, usage};
 use job::{BackupFailure, BackupJob};
 use reporting::Reporter;
 use serde::Serialize;
@@ -371,7 +370,7 @@ impl From<BackupError> for CliError {
 mod tests {
     use super::*;
     use ::cluster::World;
-    use data_plane::world::RealWorld;
+    use real_world::RealWorld;
 
     #[test]
     fn a_passphrase_file_may_have_a_byte_order_mark_and_a_line_end() {

@@ -1,8 +1,8 @@
 //! What a node prints when it has started.
 
 use super::{count, version::VERSION};
-use crate::lifecycle::running_node::RunningNode;
 use config::{GatewayConfig, ListenerConfig, TlsVersion};
+use lifecycle::running_node::RunningNode;
 use std::{collections::HashSet, fmt, net::SocketAddr};
 
 /// What a node prints once all its listeners are bound.

@@ -7,7 +7,7 @@ use super::{
     table::{aligned, escaped, size},
 };
 use api::cache::{ClusterCacheReport, MemberCacheState, PurgeOrder, PurgeReport, RouteCacheReport};
-use data_plane::cache::outcome::{CacheResult, NotStored};
+use cache::outcome::{CacheResult, NotStored};
 use http::Method;
 use std::{cmp::Reverse, fmt::Write as _};
 use strum::VariantNames;

@@ -8,12 +8,14 @@
 //! it. No node is asked, so a new release can check what an earlier one has exported.
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
-use crate::{StartProblem, check_files};
 use ::config::{
-    Assembler, AuthProvider, ConfigProblem, Document, GatewayConfig, HostPattern, Limit,
-    LimitBackend, LimitMode, LimitScope, LoadResult, Route, SourceLocation, format_duration,
+    AuthProvider, ConfigProblem, Document, GatewayConfig, HostPattern, Limit, LimitBackend,
+    LimitMode, LimitScope, Route, SourceLocation, format_duration,
 };
+use config_reader::{Assembler, LoadResult};
 use data_plane::request::values::limit_keys::key_text::key_part_name;
+use lifecycle::dry_run::check_files;
+use live::start_error::StartProblem;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},

@@ -23,7 +23,7 @@ use ::{
     },
     config::{Secret, format_duration, is_dns_label, strip_bom},
 };
-use data_plane::membership::{
+use membership::{
     authority::{AuthorityError, NODE_LIFE, RootAuthority},
     enrolment::{EnrolRefusal, EnrolmentServer},
     region_secret::RegionSecret,
@@ -175,9 +175,8 @@ fn create_cluster(
     let (node, region, wall) = (&here.node.name, &here.node.region, world.wall_time());
     let root = RootAuthority::create(&cluster.name, wall)?;
     let signer = root.create_region_authority(&cluster.name, region, life, wall)?;
-    let credentials =
-        data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?
-            .issue_first(node, wall)?;
+    let credentials = membership::authority::CertificateSigner::open(&cluster.name, &signer)?
+        .issue_first(node, wall)?;
 
     // What this node has stored before may need its peppers.
     let mut keyring = Keyring::new([random_key()?, random_key()?, random_key()?]);

@@ -9,7 +9,7 @@ use super::{
 };
 use ::cluster::store::{RECORDS_FILE, RecordStore};
 use api::configuration::ConfigDescription;
-use data_plane::records::clients;
+use records::clients;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand, Debug)]
@@ -69,7 +69,7 @@ pub(super) fn perform(
         Verb::Export(args) => return documents::export(&args, context, terminal),
         Verb::Remove(args) => return documents::remove(&args, context, terminal),
         Verb::Conflicts(args) => return documents::conflicts(&args, context, terminal),
-        Verb::Schema { .. } => ::config::json_schema(),
+        Verb::Schema { .. } => config_reader::json_schema(),
         Verb::Show { file, admin, .. } => {
             let path = match file {
                 Some(file) => file,

@@ -3,7 +3,7 @@
 
 use super::{CliContext, CliError, Exit, Terminal, block_on, error};
 use ::cluster::store::{NodeStore, StoreError};
-use config::{NodeIdentity, OwnCluster};
+use config_reader::{NodeIdentity, OwnCluster};
 use std::{path::PathBuf, time::Duration};
 
 /// How many times a command tries to open the node's on-disk state while a running node finishes

@@ -2,7 +2,8 @@
 //! configuration, from an OpenAPI document, or from Kubernetes objects.
 
 use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
-use crate::{lifecycle::saved_configuration::node_source, objects::NodeObjectHost};
+use kubernetes::NodeObjectHost;
+use lifecycle::saved_configuration::node_source;
 use std::path::PathBuf;
 use translate::{
     CONVERT_SIZE_MAX, Conversion, ConvertError,

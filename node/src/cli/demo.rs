@@ -27,7 +27,6 @@ use api::{
 };
 use cluster::World;
 use control::DemoCommand;
-use data_plane::{world::log_output, world::threads::Threads};
 use directory::DemoDirectory;
 use guide::{DemoGuide, GUIDE_FILE, LOG_FILE};
 use http::{
@@ -36,6 +35,7 @@ use http::{
 };
 use http_body_util::Full;
 use nodes::DemoCluster;
+use real_world::{log_output, threads::Threads};
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -368,8 +368,9 @@ fn no_port(error: &io::Error) -> CliError {
 mod tests {
     use super::*;
     use crate::cli::admin_client::{CertificateTrust, HostAddress, send_request};
-    use ::config::{OsSource, load_text};
+    use ::config::OsSource;
     use bytes::Bytes;
+    use config_reader::load_text;
     use http::Request;
     use http_body_util::Full;
     use std::{net::SocketAddr, path::Path};
@@ -447,7 +448,7 @@ mod tests {
         let (world, directory, nodes) = started().await;
         for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
             let packed =
-                ::config::pack_document(&directory.path().join(file), &OsSource::default())
+                config_reader::pack_document(&directory.path().join(file), &OsSource::default())
                     .expect("it was written");
             let path = format!("/v1/documents/{name}/diff");
             let body = json!(api::documents::DocumentFiles::encode(&packed.content)).to_string();

@@ -15,7 +15,7 @@ use super::{
     admin_client::{AdminClient, Received, percent_encoded},
     table::COUNT_MAX,
 };
-use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
+use ::config::{MAIN_DOCUMENT, OsSource};
 use api::{
     Page,
     documents::{
@@ -23,6 +23,7 @@ use api::{
         ListedRevision, ObjectsDiff, ObjectsDraft, RevisionWithFiles, RollbackTarget,
     },
 };
+use config_reader::pack_document;
 use guards::Guards;
 use http::{HeaderName, Method, header};
 use serde_json::{Value, json};

@@ -633,7 +633,7 @@ mod tests {
     fn every_code_of_the_sources_is_explained() {
         let mut found = 0;
         for source in [
-            include_str!("../admin/exchange/error.rs"),
+            include_str!("../../admin/src/exchange/error.rs"),
             include_str!("error.rs"),
         ] {
             let source = source.split("#[cfg(test)]").next().unwrap_or_default();

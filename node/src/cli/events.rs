@@ -6,10 +6,9 @@ use super::{
     cluster_pages::{json_of_items, received_items, report_silent},
     table::{COUNT_MAX, aligned, cut_note},
 };
-use crate::admin::analysis::request_story::printable;
+use admin::analysis::request_story::printable;
 use api::events::{ClusterEvent, ClusterEvents};
 use clap::builder::PossibleValuesParser;
-use data_plane::telemetry::events::EventKind;
 use std::{
     collections::{HashSet, VecDeque},
     io,
@@ -17,6 +16,7 @@ use std::{
     time::Duration,
 };
 use strum::VariantNames;
+use telemetry::events::EventKind;
 
 /// How many events are shown without `-n` and `--since`.
 const COUNT: u16 = 50;

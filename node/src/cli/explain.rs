@@ -4,11 +4,9 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, Received},
 };
-use crate::{
-    DryRun,
-    admin::explain::{ExplainRequest, Explanation, HeaderValues},
-};
+use admin::explain::{ExplainRequest, Explanation, HeaderValues};
 use http::Method;
+use lifecycle::dry_run::DryRun;
 use serde_json::json;
 use std::{
     collections::{BTreeMap, btree_map::Entry},

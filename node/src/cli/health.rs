@@ -7,9 +7,9 @@ use super::{
     block_on, error,
 };
 use bytes::Bytes;
-use data_plane::outbound::http_client::{HostAddress, parse_url};
 use http::Request;
 use http_body_util::Full;
+use outbound::http_client::{HostAddress, parse_url};
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
 

@@ -15,7 +15,7 @@ use ::cluster::{
     store::NodeStore,
 };
 use ::config::strip_bom;
-use data_plane::membership::region_secret::RegionSecret;
+use membership::region_secret::RegionSecret;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};

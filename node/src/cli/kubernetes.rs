@@ -23,13 +23,11 @@ use ::{
     config::{Secret, format_duration},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use data_plane::{
-    membership::{
-        authority::{CertificateSigner, RootAuthority},
-        region_secret::RegionSecret,
-    },
-    outbound::kubernetes::{ApiError, KubernetesApi},
+use membership::{
+    authority::{CertificateSigner, RootAuthority},
+    region_secret::RegionSecret,
 };
+use outbound::kubernetes::{ApiError, KubernetesApi};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{

@@ -10,8 +10,8 @@ use api::{
     log::{LogLevelOrder, LogLevelReport},
 };
 use config::format_duration;
-use data_plane::membership::log_order::LogOrder;
 use http::Method;
+use membership::log_order::LogOrder;
 use std::time::Duration;
 
 const PATH: &str = "/v1/cluster/log";

@@ -7,7 +7,7 @@ use super::{
     cluster_pages::report_silent,
     table::{aligned, escaped},
 };
-use crate::admin::analysis::request_story::or_dash;
+use admin::analysis::request_story::or_dash;
 use api::mirror_report::CopyResult;
 use api::mirrors::{ClusterMirrors, DifferenceReport, MirrorReport};
 use std::cmp::Reverse;

@@ -2,7 +2,8 @@
 //! equivalent of a configuration file.
 
 use super::{CliContext, CliError, Exit, FILE, Terminal, admin_client::HostAddress, serve};
-use ::config::{LOG_VARIABLE, LogFilter, LogFilterError, OsSource, load_text};
+use ::config::{LOG_VARIABLE, LogFilter, LogFilterError, OsSource};
+use config_reader::load_text;
 use std::{net::SocketAddr, path::Path};
 
 #[derive(clap::Args, Debug)]
@@ -56,7 +57,7 @@ pub(super) fn proxy(
         gateway,
         None,
         None,
-        crate::lifecycle::startup::StartOptions::default(),
+        lifecycle::startup::StartOptions::default(),
         context,
     )
 }

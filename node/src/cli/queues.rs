@@ -6,11 +6,12 @@ use super::{
     cluster_pages::report_silent,
     table::{aligned, escaped, size},
 };
-use crate::{admin::analysis::watch::rounded, lifecycle::problem_counts::count};
+use admin::analysis::watch::rounded;
 use api::queues::{
     AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget,
     QueueOrderReport, QueueReport,
 };
+use lifecycle::problem_counts::count;
 use serde_json::json;
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 

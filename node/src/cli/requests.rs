@@ -8,7 +8,7 @@ use super::{
     error,
     table::{aligned, cut_note},
 };
-use crate::admin::analysis::request_story::{milliseconds, or_dash, printable, request_line, tell};
+use admin::analysis::request_story::{milliseconds, or_dash, printable, request_line, tell};
 use api::requests::{ClusterRequests, FoundRequests, RecentRequest};
 use std::{
     collections::{HashSet, VecDeque},

@@ -5,19 +5,17 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error,
     table::aligned,
 };
-use crate::DryRun;
 use ::config::{Route, RouteAction, RouteId, RouteOperation};
 use api::configuration::RouteDescription;
-use data_plane::{
-    live::{
-        grpc_methods::GrpcMethods,
-        snapshot::{LiveService, Snapshot},
-    },
-    protocol::transcoding::{MethodPath, Transcoder},
+use lifecycle::dry_run::DryRun;
+use live::{
+    grpc_methods::GrpcMethods,
+    snapshot::{LiveService, Snapshot},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{path::PathBuf, sync::Arc};
+use transcoding::{MethodPath, Transcoder};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {

@@ -2,13 +2,13 @@
 //! file has errors.
 
 use super::{CliContext, CliError, Exit, Terminal, error, serve::serve};
-use crate::lifecycle::{
+use ::config::{GatewayConfig, Secret};
+use lifecycle::{
     reload::{ConfigFiles, StartupLoad},
     saved_configuration::load_saved_configuration,
     startup::StartOptions,
 };
-use ::config::{GatewayConfig, Secret};
-use data_plane::outbound::http_client::ProxySettings;
+use outbound::http_client::ProxySettings;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
@@ -238,7 +238,7 @@ mod tests {
             );
 
             let gateway =
-                ::config::load_text("x.toml".as_ref(), &text, &::config::OsSource::new([]))
+                config_reader::load_text("x.toml".as_ref(), &text, &::config::OsSource::new([]))
                     .gateway
                     .expect("a good file");
             let warning = insecure_dev_warning(&args, &gateway);

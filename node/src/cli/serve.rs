@@ -13,18 +13,18 @@ use super::{
     signals::{Signals, setup_failed},
     systemd,
 };
-use crate::lifecycle::{
-    reload::{ConfigFiles, ReloadOutcome, StartupLoad},
-    running_node::RunningNode,
-    startup::{StartOptions, start_with_options},
-};
 use cluster::{
     log,
     log::{LogArea, LogLevel, NodeLog},
 };
 use config::{GatewayConfig, Severity};
-use data_plane::live::{drain::ShutdownMode, reload_request::ReloadRequest};
-use data_plane::world::threads::Threads;
+use lifecycle::{
+    reload::{ConfigFiles, ReloadOutcome, StartupLoad},
+    running_node::RunningNode,
+    startup::{StartOptions, start_with_options},
+};
+use live::{drain::ShutdownMode, reload_request::ReloadRequest};
+use real_world::threads::Threads;
 use std::{fmt, pin::pin, time::Duration};
 use tokio::sync::mpsc;
 

@@ -1,7 +1,7 @@
 //! The signals that a node handles.
 
 use super::{CliError, Exit, error};
-use data_plane::live::drain::ShutdownMode;
+use live::drain::ShutdownMode;
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

@@ -2,7 +2,7 @@
 //! node.
 
 use super::*;
-use data_plane::world::threads::Threads;
+use real_world::threads::Threads;
 
 /// Runs a command with a new folder that has `text` as its `shoal.toml`. `FILE` in the arguments
 /// stands for its path.
@@ -307,7 +307,8 @@ fn commands_show_and_drill_the_actors_of_a_node() {
     let text = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n[telemetry]\n\
                 access_log = { to = \"off\" }\n";
     let gateway = |more: &str| {
-        let loaded = ::config::load_text(Path::new("test.toml"), &format!("{text}{more}"), &source);
+        let loaded =
+            config_reader::load_text(Path::new("test.toml"), &format!("{text}{more}"), &source);
         loaded
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems))
@@ -320,7 +321,10 @@ fn commands_show_and_drill_the_actors_of_a_node() {
         .expect("a runtime");
 
     let running = runtime
-        .block_on(crate::start(Arc::new(RealWorld::new()), gateway("")))
+        .block_on(lifecycle::startup::start(
+            Arc::new(RealWorld::new()),
+            gateway(""),
+        ))
         .expect("it starts");
     let admin = running.admin_address().expect("admin is on");
     let asked = |verb: &str| perform(&format!("{verb} --admin {admin} --token {TOKEN}"), "");
@@ -568,12 +572,15 @@ fn health_works_with_tls_on_the_admin_listener() {
     );
 
     let source = ::config::OsSource::default();
-    let gateway = ::config::load_text(Path::new("test.toml"), &text, &source)
+    let gateway = config_reader::load_text(Path::new("test.toml"), &text, &source)
         .gateway
         .expect("it is good");
     let runtime = Threads::start(Some(1)).expect("a runtime");
     let running = runtime
-        .block_on(crate::start(Arc::new(RealWorld::new()), gateway))
+        .block_on(lifecycle::startup::start(
+            Arc::new(RealWorld::new()),
+            gateway,
+        ))
         .expect("a node");
     let admin = running.admin_address().expect("it has one");
     check(&format!("health --admin {admin}"), "", Exit::Ok, "ready");

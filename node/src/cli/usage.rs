@@ -8,12 +8,12 @@ use super::{
 };
 use api::usage::{UsageGap, UsageTable};
 use clap::builder::PossibleValuesParser;
-use data_plane::usage::{
+use serde_json::json;
+use strum::VariantNames;
+use usage::{
     Column, Dimension,
     report_cells::{TableColumn, columns, count, csv_heading, csv_rows},
 };
-use serde_json::json;
-use strum::VariantNames;
 
 /// How many rows the usage table has, unless `--top` is given or the table is by time.
 const TOP: u16 = 20;

@@ -7,7 +7,7 @@ use super::{
     error,
     table::aligned,
 };
-use crate::admin::analysis::request_story::printable;
+use admin::analysis::request_story::printable;
 use api::usage::{ClusterVersions, VersionUsage, VersionedApi};
 
 #[derive(clap::Args, Debug)]

@@ -21,11 +21,8 @@ use crate::{
 use ::cluster::lock;
 use cluster::World;
 use config::{Rate, Revision};
-use node::{
-    StartOptions,
-    lifecycle::reload::{ConfigFiles, ReloadOutcome},
-    load_saved_configuration, start_with_options,
-};
+use lifecycle::reload::{ConfigFiles, ReloadOutcome};
+use node::{StartOptions, load_saved_configuration, start_with_options};
 use operator::ClusterOperator;
 use plan::{ActiveFaults, ClusterPlan, FaultKind, Latencies};
 use std::{

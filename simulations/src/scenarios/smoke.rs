@@ -210,7 +210,7 @@ fn gateway(world: &SimWorld) -> GatewayConfig {
         log = LOG,
     );
 
-    let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
+    let loaded = config_reader::load_text(Path::new("/etc/shoal.toml"), &text, world);
     assert!(
         loaded.problems.is_empty(),
         "the gateway of this scenario has no mistakes: {:?}",

@@ -265,7 +265,7 @@ fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
         log = LOG,
     );
 
-    let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
+    let loaded = config_reader::load_text(Path::new("/etc/shoal.toml"), &text, world);
     assert!(
         loaded.gateway.is_some(),
         "the gateway of this scenario has no mistakes: {:?}",

@@ -379,7 +379,7 @@ fn check_says_when_no_listener_of_a_route_asks_for_certificates() {
         "[auth.partner]\ntype = \"mtls\"\n{}",
         in_front_of("http://127.0.0.1:1", "")
     ));
-    let loaded = config::load_text("test.toml".as_ref(), &text, &config::OsSource::new([]));
+    let loaded = config_reader::load_text("test.toml".as_ref(), &text, &config::OsSource::new([]));
     let problems: Vec<_> = loaded.problems.iter().map(ToString::to_string).collect();
     assert!(
         matches!(

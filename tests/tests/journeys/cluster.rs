@@ -270,7 +270,7 @@ async fn both_are_remembered(folder: &std::path::Path) {
 
 fn remembered(folder: &std::path::Path) -> usize {
     use cluster::World;
-    let disk = data_plane::world::RealWorld::new().disk();
+    let disk = real_world::RealWorld::new().disk();
     cluster::store::NodeStore::open_shared(disk, Some(folder))
         .map_or(0, |memory| memory.peers().len())
 }

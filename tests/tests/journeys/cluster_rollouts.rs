@@ -6,7 +6,7 @@ use cluster::{
     keyring::{KeyPurpose::Pepper, SecretKey},
     store::NodeStore,
 };
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use serde_json::json;
 use shoal_tests::{
     ask, clock,

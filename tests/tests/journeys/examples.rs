@@ -67,7 +67,7 @@ fn every_example_is_without_a_problem() {
     assert!(texts.len() >= 5, "{texts:?}");
 
     for text in texts {
-        let loaded = config::load(&text, &OsSource::new(std::iter::empty()));
+        let loaded = config_reader::load(&text, &OsSource::new(std::iter::empty()));
 
         // The first file that anybody writes listens everywhere and need not say that it does so in
         // the clear.

@@ -1,9 +1,9 @@
 //! The set-ups of Entra ID, and logouts at issuers that want more than the standard.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
-use data_plane::world::RealWorld;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use rcgen::{CertificateParams, KeyPair, PKCS_RSA_SHA256};
+use real_world::RealWorld;
 use serde_json::{Value, json};
 use shoal_tests::{
     Gateway,

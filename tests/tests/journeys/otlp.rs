@@ -54,7 +54,8 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
         let text = whole(&format!(
             "{ADMIN}[[route]]\nmatch = \"/\"\nrespond = {{ status = 204 }}\n"
         ));
-        let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::new(variables));
+        let loaded =
+            config_reader::load_text(Path::new("test.toml"), &text, &OsSource::new(variables));
         let gateway = loaded
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems));

@@ -1,7 +1,7 @@
 //! Whatever goes wrong while a configuration is read or prepared costs that configuration, and not
 //! the node.
 
-use node::lifecycle::reload::ConfigFiles;
+use lifecycle::reload::ConfigFiles;
 use shoal_tests::{Gateway, certificates::Authority, gateway::read, get, hanging::HangingWorld};
 use std::{fs, path::PathBuf, sync::Arc};
 

@@ -301,7 +301,7 @@ fn a_queue_in_the_redis_of_the_cache_is_worth_a_warning() {
     let text = "node.name = 'a'\ncluster = { name = 'c', bind = '127.0.0.1:7900' }\n\
                 redis.address = '127.0.0.1:6379'\nqueue.q.type = 'redis'\n";
     let warns = |region| {
-        let loaded = config::load_text(
+        let loaded = config_reader::load_text(
             "a.toml".as_ref(),
             &format!("{text}cache.region = '{region}'"),
             &config::OsSource::default(),

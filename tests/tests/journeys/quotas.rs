@@ -1,7 +1,7 @@
 //! Quotas are counted over a day, week or month, over all nodes and restarts.
 
 use cluster::{World, store::Backup};
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin,

@@ -434,7 +434,7 @@ async fn reloads_are_in_the_audit_log_with_their_author() {
 struct Watched {
     gateway: Gateway,
     watching: tokio::task::JoinHandle<()>,
-    ask: mpsc::Sender<data_plane::live::reload_request::ReloadRequest>,
+    ask: mpsc::Sender<live::reload_request::ReloadRequest>,
     told: Arc<std::sync::Mutex<Vec<String>>>,
     folder: tempfile::TempDir,
 }
@@ -453,7 +453,7 @@ impl Watched {
         let environment = variables.map(|(name, value)| (name.to_string(), value.to_string()));
 
         let world = shoal_tests::world();
-        let files = node::lifecycle::reload::ConfigFiles {
+        let files = lifecycle::reload::ConfigFiles {
             path,
             environment: Arc::new(environment.collect()),
         };
@@ -472,8 +472,8 @@ impl Watched {
                 files
                     .watch(&running, asked, |reloaded| {
                         let name = match reloaded {
-                            node::lifecycle::reload::ReloadOutcome::Applied { .. } => "applied",
-                            node::lifecycle::reload::ReloadOutcome::Rejected { .. } => "rejected",
+                            lifecycle::reload::ReloadOutcome::Applied { .. } => "applied",
+                            lifecycle::reload::ReloadOutcome::Rejected { .. } => "rejected",
                         };
 
                         told.lock()
@@ -496,7 +496,7 @@ impl Watched {
         // things always were.
         watched
             .ask
-            .send(data_plane::live::reload_request::ReloadRequest::default())
+            .send(live::reload_request::ReloadRequest::default())
             .await
             .expect("the reload task runs");
         watched.until_told(&["applied"]).await;
@@ -553,7 +553,7 @@ async fn a_signal_reads_the_file_again_at_once() {
     write(&watched.folder.path().join("shoal.toml"), &answering("two"));
     watched
         .ask
-        .send(data_plane::live::reload_request::ReloadRequest::default())
+        .send(live::reload_request::ReloadRequest::default())
         .await
         .expect("the reload task runs");
 
@@ -630,7 +630,7 @@ async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
         std::fs::write(&file, half).expect("a file");
         watched
             .ask
-            .send(data_plane::live::reload_request::ReloadRequest::default())
+            .send(live::reload_request::ReloadRequest::default())
             .await
             .expect("the reload task runs");
 
@@ -650,7 +650,7 @@ async fn an_operator_may_mean_a_configuration_without_routes() {
         let (answer, answered) = tokio::sync::oneshot::channel();
         watched
             .ask
-            .send(data_plane::live::reload_request::ReloadRequest {
+            .send(live::reload_request::ReloadRequest {
                 allow_empty,
                 reply: Some(answer),
             })
@@ -690,7 +690,7 @@ async fn what_a_restart_is_needed_for_is_told_until_then_and_not_shown_as_in_eff
         let (answer, answered) = tokio::sync::oneshot::channel();
         watched
             .ask
-            .send(data_plane::live::reload_request::ReloadRequest {
+            .send(live::reload_request::ReloadRequest {
                 reply: Some(answer),
                 ..Default::default()
             })

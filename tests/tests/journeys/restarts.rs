@@ -4,7 +4,7 @@ use cluster::{
     World,
     store::{KnownPeer, NodeStore},
 };
-use data_plane::world::RealWorld;
+use real_world::RealWorld;
 use serde_json::{Value, json};
 use shoal_tests::{
     cluster::{Cluster, Node, Seat, all_see_all, together},

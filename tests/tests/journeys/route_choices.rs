@@ -61,7 +61,7 @@ fn a_match_that_leaves_a_protected_list_changes_one_route_and_opens_it() {
         read(&(in_front_of("http://127.0.0.1:1", "") + &guarded)).expect("a configuration")
     };
 
-    let changes = config::diff(
+    let changes = config_reader::diff(
         &with(r#"["/a/**", "/b/**", "/c/**"]"#),
         &with(r#"["/a/**", "/c/**"]"#),
     );

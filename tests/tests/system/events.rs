@@ -33,7 +33,7 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("shoal.toml");
     std::fs::write(&path, "[listen.main]\nbind = 80\n").expect("a file");
-    let files = node::lifecycle::reload::ConfigFiles {
+    let files = lifecycle::reload::ConfigFiles {
         path: path.clone(),
         environment: Arc::default(),
     };

@@ -5,7 +5,7 @@ mod tunnels;
 mod upgrade;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use node::lifecycle::reload::{ConfigFiles, ReloadOutcome};
+use lifecycle::reload::{ConfigFiles, ReloadOutcome};
 use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Origin, ask,

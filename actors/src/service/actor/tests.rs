@@ -120,7 +120,7 @@ fn written(endpoints: &[String], health: Option<HealthPolicy>) -> Arc<ServiceCon
         "[service.up]\nendpoints = {endpoints:?}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\n\
          service = \"up\"\n"
     );
-    let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::default());
+    let loaded = config_reader::load_text(Path::new("test.toml"), &text, &OsSource::default());
     let service = ServiceConfig::clone(&loaded.gateway.expect("a good text").services[0]);
 
     Arc::new(ServiceConfig {

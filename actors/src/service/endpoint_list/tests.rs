@@ -23,7 +23,7 @@ fn configured_service(keys: &str) -> Arc<ServiceConfig> {
     let text = format!(
         "[service.up]\n{keys}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n"
     );
-    let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::default());
+    let loaded = config_reader::load_text(Path::new("test.toml"), &text, &OsSource::default());
     let problems: Vec<_> = loaded.problems.iter().map(ToString::to_string).collect();
     let gateway = loaded
         .gateway

@@ -7,14 +7,14 @@ use config::OutlierPolicy;
 /// An endpoint's consecutive failures by kind, as four saturating counters of 16 bits. All are zero
 /// if the last request succeeded, or if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(in crate::service) struct FailureRun(pub(super) u64);
+pub(crate) struct FailureRun(pub(super) u64);
 
 /// A count of an endpoint's consecutive failures that has reached its threshold for ejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::service) struct ReachedThreshold {
-    pub(in crate::service) why: VerdictReason,
+pub(crate) struct ReachedThreshold {
+    pub(crate) why: VerdictReason,
     /// All of these failures were failed connections, so ejecting the endpoint loses nothing.
-    pub(in crate::service) unreachable: bool,
+    pub(crate) unreachable: bool,
 }
 
 const SERVER_ERRORS: u32 = 0;
@@ -42,7 +42,7 @@ impl FailureRun {
     /// Returns the consecutive failure counts with `failure` added. Any reply ends a run of failed
     /// connections, timeouts and resets. Of the replies, only 502, 503, 504 and gRPC's
     /// `UNAVAILABLE` continue a run of gateway failures.
-    pub(in crate::service) fn with_failure(self, failure: EndpointFailure) -> Self {
+    pub(crate) fn with_failure(self, failure: EndpointFailure) -> Self {
         let run = self.incremented(SERVER_ERRORS);
         match failure {
             EndpointFailure::Status(502..=504)
@@ -64,10 +64,7 @@ impl FailureRun {
 
     /// Returns the most specific kind of consecutive failures whose count has reached its threshold
     /// for ejection.
-    pub(in crate::service) fn reached_threshold(
-        self,
-        policy: &OutlierPolicy,
-    ) -> Option<ReachedThreshold> {
+    pub(crate) fn reached_threshold(self, policy: &OutlierPolicy) -> Option<ReachedThreshold> {
         let counts = [
             (
                 LOCAL,

@@ -20,7 +20,7 @@ use std::{
 pub(super) const DOUBTED_AFTER: Duration = Duration::from_secs(10);
 
 impl ViewBuilder {
-    pub(in crate::gossip) fn peer_left(&mut self, name: &Arc<str>, generation: u64, now: Instant) {
+    pub(crate) fn peer_left(&mut self, name: &Arc<str>, generation: u64, now: Instant) {
         let known = self
             .leaving_peers
             .get(name)
@@ -79,7 +79,7 @@ impl ViewBuilder {
 
     /// Removes a member or region from the cluster at an operator's request, for all its runs so
     /// far. Returns whether it was known and had not been removed already.
-    pub(in crate::gossip) fn forget(&mut self, scope: &ForgetScope, now: Instant) -> bool {
+    pub(crate) fn forget(&mut self, scope: &ForgetScope, now: Instant) -> bool {
         let generation = match scope {
             ForgetScope::Member(name) => {
                 self.view.members.get(name).map(|member| member.generation)
@@ -97,7 +97,7 @@ impl ViewBuilder {
     /// Removes a member or region from the cluster at an operator's request, for all its runs up to
     /// the number `generation`. Returns whether that was new. This node and its region are never
     /// removed.
-    pub(in crate::gossip) fn forget_up_to(
+    pub(crate) fn forget_up_to(
         &mut self,
         scope: &ForgetScope,
         generation: u64,
@@ -115,12 +115,7 @@ impl ViewBuilder {
         }
     }
 
-    pub(in crate::gossip) fn is_forgotten(
-        &self,
-        name: &str,
-        region: &str,
-        generation: u64,
-    ) -> bool {
+    pub(crate) fn is_forgotten(&self, name: &str, region: &str, generation: u64) -> bool {
         self.forgotten.contains(name, region, generation)
     }
 

@@ -46,7 +46,7 @@ const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
 const SPEAKERS_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in super::super) enum GossipKeyChange {
+pub(crate) enum GossipKeyChange {
     Set(String, String),
     Delete(String),
 }

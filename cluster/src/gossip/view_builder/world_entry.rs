@@ -21,7 +21,7 @@ const LISTENS_FOR: Duration = Duration::from_millis(1_500);
 impl ViewBuilder {
     /// Notes that a member of `region` tries to reach this node in the cross-region gossip group,
     /// which it is not in. Returns whether the cluster view needs an update because of that.
-    pub(in crate::gossip) fn record_contact(&mut self, region: &Arc<str>) -> bool {
+    pub(crate) fn record_contact(&mut self, region: &Arc<str>) -> bool {
         let linked = || {
             self.linked
                 .iter()

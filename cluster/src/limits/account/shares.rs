@@ -260,7 +260,7 @@ impl Account {
 
 /// Returns the part, from 0 to 1, of a limit's share that is still reserved for nodes that have
 /// been `silent` for this long.
-pub(in crate::limits) fn share_left_after(silent: Duration) -> f64 {
+pub(crate) fn share_left_after(silent: Duration) -> f64 {
     0.5_f64
         .powf(silent.saturating_sub(SHARE_HELD_FOR).as_secs_f64() / SHARE_HALF_LIFE.as_secs_f64())
 }

@@ -89,7 +89,7 @@ impl ApiPath {
 
 impl ApiSegment {
     /// Whether a segment of a request's path matches this segment of an OpenAPI path.
-    pub(crate) fn fits(&self, segment: &str) -> bool {
+    pub fn fits(&self, segment: &str) -> bool {
         match self {
             Self::Literal(literal) => *literal == decoded(segment),
             Self::Template { texts, .. } => values(texts, &decoded(segment)).is_some(),

@@ -24,15 +24,15 @@ pub struct Fallback {
     /// The statuses of the service before it that lead to this fallback. `None` stands for 429 and
     /// 5xx.
     pub statuses: Option<Vec<u16>>,
-    pub(crate) terms: ServiceTerms,
+    pub terms: ServiceTerms,
 }
 
 /// The settings of a route that depend on its service, for a service that takes that one's place.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct ServiceTerms {
-    pub(crate) deadlines: Option<Box<Deadlines>>,
-    pub(crate) retry: Option<Box<RetryPolicy>>,
-    pub(crate) document: Option<Arc<RouteDocument>>,
+pub struct ServiceTerms {
+    pub deadlines: Option<Box<Deadlines>>,
+    pub retry: Option<Box<RetryPolicy>>,
+    pub document: Option<Arc<RouteDocument>>,
 }
 
 impl Fallback {
@@ -110,8 +110,8 @@ pub struct BodyOperation {
     /// The id of the route that the operation belongs to.
     pub route: RouteId,
     /// The rules of that route, which a caller has passed before the operation is chosen.
-    pub(crate) access: Arc<AccessRules>,
-    pub(crate) networks: Arc<NetworkRules>,
+    pub access: Arc<AccessRules>,
+    pub networks: Arc<NetworkRules>,
 }
 
 impl BodyOperations {
@@ -164,7 +164,7 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.fallbacks)
     }
 
-    pub(crate) fn terms_of_sides(&self) -> &[(ServiceName, ServiceTerms)] {
+    pub fn terms_of_sides(&self) -> &[(ServiceName, ServiceTerms)] {
         self.rules
             .as_ref()
             .map_or(&[], |rules| &rules.terms_of_sides)
@@ -275,7 +275,7 @@ impl Route {
     /// Returns a copy of the route with another service, and without versions and operations.
     /// Versions, fallbacks and operations with a service are all made from it, so none has a
     /// setting of the route's own service.
-    pub(crate) fn with_service(
+    pub fn with_service(
         &self,
         service: &Arc<ServiceConfig>,
         ServiceTerms {

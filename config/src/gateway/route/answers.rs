@@ -62,12 +62,12 @@ pub struct CookieFlags {
 
 /// A route's custom bodies for error responses. Never empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ErrorPages(pub(crate) Vec<(ErrorSelector, ErrorPage)>);
+pub struct ErrorPages(pub Vec<(ErrorSelector, ErrorPage)>);
 
 /// The errors to which a custom error page applies: one error code, one status, or a class of
 /// statuses.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum ErrorSelector {
+pub enum ErrorSelector {
     /// The error code with which shoal rejects a request, such as `E4290` for an exceeded rate
     /// limit.
     Code(ErrorCode),

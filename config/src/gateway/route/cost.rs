@@ -163,7 +163,7 @@ impl ModelApi {
 }
 
 impl ReportedCost {
-    pub(crate) fn describe(&self) -> Value {
+    pub fn describe(&self) -> Value {
         let Self {
             source,
             limits,

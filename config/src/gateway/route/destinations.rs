@@ -181,7 +181,7 @@ impl Route {
 
     /// Returns the definitions of the services among [`Self::own_destinations`], so that newer ones
     /// can take their place.
-    pub(crate) fn own_services_mut(&mut self) -> impl Iterator<Item = &mut Arc<ServiceConfig>> {
+    pub fn own_services_mut(&mut self) -> impl Iterator<Item = &mut Arc<ServiceConfig>> {
         let split = if let RouteAction::Forward(forward) = &mut self.action {
             &mut forward.split[..]
         } else {

@@ -24,7 +24,7 @@ pub struct RouteRules {
     pub fallbacks: Vec<Fallback>,
     /// The deadlines and retries at the sides of a split, where they differ from the route's, which
     /// are those at its first side.
-    pub(crate) terms_of_sides: Vec<(ServiceName, ServiceTerms)>,
+    pub terms_of_sides: Vec<(ServiceName, ServiceTerms)>,
     /// The operations that a request's body or caller selects. If set, requests follow the route of
     /// their operation instead of this one.
     pub body_operations: Option<Box<BodyOperations>>,
@@ -88,7 +88,7 @@ pub struct SplitShare {
 
 impl RouteRules {
     /// Returns these rarely used route settings in an `Arc`, or `None` if all have their default.
-    pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
+    pub fn unless_empty(self) -> Option<Arc<Self>> {
         (self != Self::default()).then(|| Arc::new(self))
     }
 }
@@ -111,7 +111,7 @@ impl PartialEq for RedirectEdit {
 }
 
 impl RedirectEdit {
-    pub(crate) fn new(from: &str, to: &str, parse: impl Fn(&str) -> Option<ValueTemplate>) -> Self {
+    pub fn new(from: &str, to: &str, parse: impl Fn(&str) -> Option<ValueTemplate>) -> Self {
         let literal = |text: &str| ValueTemplate([ValueTemplatePart::Literal(text.into())].into());
         let template = |text| parse(text).unwrap_or_else(|| literal(text));
         Self {

@@ -9,7 +9,7 @@ use std::{
 
 /// What answers the requests to a service. Different spellings of one server are equal.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Server<'s> {
+pub enum Server<'s> {
     Service(&'s str),
     Address(SocketAddr),
     Host(String, u16),
@@ -42,9 +42,7 @@ fn normal_name(name: &str) -> String {
 
 impl ServiceConfig {
     /// Returns the servers of this service. The pods of a Service come with their port.
-    pub(crate) fn servers(
-        &self,
-    ) -> impl Iterator<Item = (Server<'_>, Option<&KubernetesServicePort>)> {
+    pub fn servers(&self) -> impl Iterator<Item = (Server<'_>, Option<&KubernetesServicePort>)> {
         let endpoints = self.endpoints.iter().map(Server::of);
         let srv = self.discovery.srv.iter();
         let without_port = once(Server::Service(self.name.as_str()))

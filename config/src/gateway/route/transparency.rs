@@ -33,7 +33,7 @@ impl Route {
     }
 
     #[inline]
-    pub(crate) fn in_effect(&self, mut deadlines: Deadlines) -> Deadlines {
+    pub fn in_effect(&self, mut deadlines: Deadlines) -> Deadlines {
         if self.transparent {
             deadlines.first_byte = if deadlines.is_first_byte_written {
                 deadlines.first_byte

@@ -23,13 +23,13 @@ pub struct AccessKeys(u8);
 pub struct WrittenKeys {
     /// The keys of the route itself, and of its operation.
     pub own: AccessKeys,
-    pub(crate) in_defaults: AccessKeys,
+    pub in_defaults: AccessKeys,
     /// Whether the route or `[defaults]` has `listen`.
-    pub(crate) any_listen: bool,
+    pub any_listen: bool,
 }
 
 impl AccessKeys {
-    pub(crate) fn matching(is_wanted: impl Fn(AccessKey) -> bool) -> Self {
+    pub fn matching(is_wanted: impl Fn(AccessKey) -> bool) -> Self {
         let all = AccessKey::VARIANTS.iter().copied();
         all.filter(|key| is_wanted(*key)).collect()
     }
@@ -38,15 +38,15 @@ impl AccessKeys {
         self.0 & 1 << key as u8 != 0
     }
 
-    pub(crate) fn is_empty(self) -> bool {
+    pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    pub(crate) fn union(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = AccessKey> {
+    pub fn iter(self) -> impl Iterator<Item = AccessKey> {
         let all = AccessKey::VARIANTS.iter().copied();
         all.filter(move |key| self.has(*key))
     }

@@ -7,18 +7,14 @@
 use crate::convert::toml_text::{quoted, quoted_list};
 use config::{
     ApiDocument, ApiOperation, ConfigProblem, ConfigSource, DocumentRules, ParameterPlace,
-    bodies::{
-        WrittenOperation,
-        json_files::Located,
-        server_urls, split_url, written_operations,
-    },
-    file::{
-        ConfigReader,
-        bodies::{compile_document, read_json_files},
-    },
+    bodies::{WrittenOperation, json_files::Located, server_urls, split_url, written_operations},
     names::route_id_from_match,
     pattern::parse_match,
     source_text::Span,
+};
+use config_reader::file::{
+    ConfigReader,
+    bodies::{compile_document, read_json_files},
 };
 use serde_json::Value;
 use std::{

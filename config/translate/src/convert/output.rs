@@ -11,7 +11,8 @@ use super::{
     ledger::Ledger,
     toml_text::{Keys, TUNNEL_HEADER, Table, write_comment},
 };
-use config::{ConfigProblem, Severity, load_text, problem::codes, source::WithoutExternalValues};
+use config::{ConfigProblem, Severity, problem::codes, source::WithoutExternalValues};
+use config_reader::load_text;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -13,9 +13,8 @@ use super::{
     specs::{Reference, Unreadable, gateway::GrantSpec},
     unknown_fields::{DEFAULTS_KEY, UnknownFields},
 };
-use config::{
-    CertificateFiles, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions,
-};
+use config::{CertificateFiles, ObjectSettings, documents::ObjectFiles};
+use config_reader::shared_definitions::SharedDefinitions;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};

@@ -14,8 +14,8 @@ use super::{
     tls_policy,
     translator::{Outcome, Translated},
 };
-use config::shared_definitions::SharedDefinitions;
 use config::{ObjectSettings, ObjectsConfig};
+use config_reader::shared_definitions::SharedDefinitions;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, HashMap},

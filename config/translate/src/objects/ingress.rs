@@ -41,7 +41,8 @@ use super::{
 use crate::convert::nginx::ingress::SnippetRule;
 use annotations::Annotations;
 use behaviour::Behaviour;
-use config::{IngressSettings, RouteRefusal, check::RouteExtras};
+use config::{IngressSettings, RouteRefusal};
+use config_reader::check::RouteExtras;
 use passthrough::Passthrough;
 use path_routes::Placement;
 use paths::{IngressPath, PathMatch};

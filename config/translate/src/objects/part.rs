@@ -14,9 +14,10 @@ use super::{
 use config::{
     AuthProvider, CarriedFiles, CertificateCheck, ConfigProblem, Document, DocumentContent,
     EndpointTls, KubernetesServicePort, Limit, Route, RouteRefusal, ServiceConfig, ServiceName,
-    catch_panic,
+    catch_panic, documents::ObjectFiles,
+};
+use config_reader::{
     check::{CheckedPart, PartValues, RouteExtras, check_object_part},
-    documents::ObjectFiles,
     shared_definitions::SharedDefinitions,
 };
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};

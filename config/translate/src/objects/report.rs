@@ -190,7 +190,8 @@ fn base_config(global: Option<&mut GlobalSettings>) -> Arc<GatewayConfig> {
 
 fn load_own_file(appended: &str) -> Result<Arc<GatewayConfig>, String> {
     let text = format!("{OWN_FILE}{appended}");
-    let loaded = config::load_text(Path::new("shoal.toml"), &text, &WithoutExternalValues(None));
+    let loaded =
+        config_reader::load_text(Path::new("shoal.toml"), &text, &WithoutExternalValues(None));
 
     match loaded.gateway {
         Some(config) => Ok(Arc::new(config)),

@@ -17,11 +17,11 @@ use super::{
     tenants::Selection,
     tls_policy::PolicyUse,
 };
-use config::shared_definitions::SharedDefinitions;
 use config::{
     CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, ObjectSettings,
     ObjectsConfig, Route, documents::ObjectFiles,
 };
+use config_reader::shared_definitions::SharedDefinitions;
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -3,7 +3,7 @@
 //! Each node compares the desired state with the observed state. The nodes are ranked for each
 //! object: the first writes at once, and each further node waits five seconds longer and writes if
 //! the object is still wrong. Every write names the `resourceVersion` that it replaces.
-//! `node/src/objects/writer.rs` sends the writes.
+//! `node/kubernetes/src/writer.rs` sends the writes.
 
 use super::{
     Object, ObjectKey, ObjectKind, ObjectStore,

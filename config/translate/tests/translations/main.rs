@@ -8,7 +8,8 @@ mod rewording;
 #[path = "../../../../tests/support/inputs.rs"]
 mod inputs;
 
-use config::{ConfigProblem, ConfigSource, GatewayConfig, LoadResult};
+use config::{ConfigProblem, ConfigSource, GatewayConfig};
+use config_reader::LoadResult;
 use std::{
     collections::BTreeMap,
     io,
@@ -39,7 +40,7 @@ impl Files {
     }
 
     fn load(&self, path: &str) -> LoadResult {
-        config::load(Path::new(path), self)
+        config_reader::load(Path::new(path), self)
     }
 }
 

@@ -22,7 +22,7 @@ fn convert_files(files: &[(&str, &str)], ignore: &[String]) -> Converted {
             .expect("it can be converted");
 
     let source = WithoutExternalValues(None);
-    let loaded = config::load_text(Path::new("shoal.toml"), &conversion.text, &source);
+    let loaded = config_reader::load_text(Path::new("shoal.toml"), &conversion.text, &source);
     let problems: String = loaded.problems.iter().map(|it| it.render()).collect();
     let Some(gateway) = loaded.gateway else {
         panic!("{}{problems}", conversion.text);

@@ -9,32 +9,22 @@ use super::{
     h1, h2,
     proxy_protocol::{ProxyAddresses, ProxyHeaderDecoder, ProxyHeaderProgress},
 };
-use crate::{
-    live::{
-        auth::read_certificate,
-        connection_counts::CountedConnection,
-        drain::DrainStage,
-        failed_handshakes::FailedHandshake,
-        listeners::{ListenerSettings, LiveListener},
-    },
-    protocol::{
-        caller_address::address_text,
-        stream_layers::PrefixedStream,
-        tls::{ServerTls, describe_caller_handshake_error},
-    },
-    request::{
-        boxed,
-        connection::{ConnectionContext, TlsSession, failures, timer::ConnectionTimer},
-        environment::RequestEnvironment,
-    },
-    telemetry::{
-        metrics::{ConnectionEnd, ConnectionRefusal},
-        unreadable_requests::UnreadableCause,
-    },
+use crate::request::{
+    boxed,
+    connection::{ConnectionContext, TlsSession, failures, timer::ConnectionTimer},
+    environment::RequestEnvironment,
 };
 use cluster::{BoxStream, lock, log};
 use config::ErrorCode;
 use futures_util::FutureExt as _;
+use live::{
+    auth::read_certificate,
+    connection_counts::CountedConnection,
+    drain::DrainStage,
+    failed_handshakes::FailedHandshake,
+    listeners::{ListenerSettings, LiveListener},
+};
+use protocol::{caller_address::address_text, stream_layers::PrefixedStream};
 use rustls::server::Acceptor;
 use std::{
     io,
@@ -45,6 +35,11 @@ use std::{
     },
     time::Duration,
 };
+use telemetry::{
+    metrics::{ConnectionEnd, ConnectionRefusal},
+    unreadable_requests::UnreadableCause,
+};
+use tls::{ServerTls, describe_caller_handshake_error};
 use tokio::{io::AsyncReadExt as _, sync::oneshot};
 use tokio_rustls::LazyConfigAcceptor;
 

@@ -2,20 +2,18 @@
 //! ends it if it holds memory that the node needs.
 
 use super::FIRST_BYTE_WAIT;
-use crate::{
-    live::{drain::DrainStage, pressure::PressureStep},
-    request::connection::{
-        ConnectionContext,
-        timer::{CallerWait, ConnectionTimeout, ResponseStall, TimerCheck, has_fired},
-    },
-    telemetry::metrics::ConnectionEnd,
+use crate::request::connection::{
+    ConnectionContext,
+    timer::{CallerWait, ConnectionTimeout, ResponseStall, TimerCheck, has_fired},
 };
+use live::{drain::DrainStage, pressure::PressureStep};
 use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
     task::{Context, Poll},
     time::Duration,
 };
+use telemetry::metrics::ConnectionEnd;
 use tokio::time::{Instant, Sleep};
 
 /// How long an idle connection may take to close.

@@ -8,15 +8,12 @@ use super::{
     connection_driver::{DrivenConnection, drive},
     guarded_stream::GuardedStream,
 };
-use crate::{
-    request::{
-        ResponseBody,
-        connection::{
-            ConnectionContext,
-            timer::{Sequel, has_fired},
-        },
+use crate::request::{
+    ResponseBody,
+    connection::{
+        ConnectionContext,
+        timer::{Sequel, has_fired},
     },
-    telemetry::metrics::ConnectionEnd,
 };
 use cluster::lock;
 use http_body::Body as _;
@@ -29,6 +26,7 @@ use std::{
     },
     task::{Context, Poll, ready},
 };
+use telemetry::metrics::ConnectionEnd;
 use tokio::{io::AsyncWrite as _, time::Sleep};
 
 /// Chunks that are ready are joined into one write until it has this many bytes.

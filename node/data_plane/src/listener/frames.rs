@@ -13,11 +13,9 @@
 //!
 //! Neither of them allocates, and the bytes may be split anywhere.
 
-use crate::{
-    protocol::http2::frame_reader::{
-        END_HEADERS, END_STREAM, FrameHeader, FrameReader, FrameType, STREAM,
-    },
-    request::connection::open_streams::OpenStreams,
+use crate::request::connection::open_streams::OpenStreams;
+use protocol::http2::frame_reader::{
+    END_HEADERS, END_STREAM, FrameHeader, FrameReader, FrameType, STREAM,
 };
 use std::{
     cell::LazyCell,
@@ -357,8 +355,8 @@ impl PseudoHeaderDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::http2::frame_reader::HEADER;
     use proptest::prelude::*;
+    use protocol::http2::frame_reader::HEADER;
 
     const PRIORITY: u8 = 2;
     const SETTINGS: u8 = 4;

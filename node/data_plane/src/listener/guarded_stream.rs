@@ -9,12 +9,10 @@ use super::{
     frames::{self, FrameVerdict, InboundFrames, OutboundFrames},
     linger::{self, Linger},
 };
-use crate::{
-    live::pressure::NodePressure,
-    protocol::http2::GatheredWrites,
-    request::connection::timer::{ConnectionTimer, Sequel},
-};
+use crate::request::connection::timer::{ConnectionTimer, Sequel};
 use cluster::BoxStream;
+use live::pressure::NodePressure;
+use protocol::http2::GatheredWrites;
 use std::{
     io,
     pin::Pin,

@@ -10,21 +10,12 @@ use super::{
     direct_body::{self, DirectBody, Handover},
     guarded_stream::GuardedStream,
 };
-use crate::{
-    live::drain::DrainStage,
-    protocol::{
-        incoming_body::IncomingBody,
-        message_splitter::{BodyLength, MalformedMessage},
-        request_target::RawTarget,
+use crate::request::{
+    self, Rejection,
+    connection::{
+        ConnectionContext,
+        timer::{ConnectionTimer, Sequel},
     },
-    request::{
-        self, Rejection,
-        connection::{
-            ConnectionContext,
-            timer::{ConnectionTimer, Sequel},
-        },
-    },
-    telemetry::metrics::ConnectionEnd,
 };
 use http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body as _;
@@ -34,12 +25,19 @@ use hyper::{
     service::{HttpService, service_fn},
 };
 use hyper_util::rt::TokioIo;
+use live::drain::DrainStage;
+use protocol::{
+    incoming_body::IncomingBody,
+    message_splitter::{BodyLength, MalformedMessage},
+    request_target::RawTarget,
+};
 use std::{
     future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
+use telemetry::metrics::ConnectionEnd;
 use tokio::io::AsyncWriteExt as _;
 
 pub(super) async fn serve(

@@ -5,20 +5,7 @@ use super::{
     guarded_stream::GuardedStream,
     linger::{self, Linger},
 };
-use crate::{
-    protocol::{
-        head_checks::ExtendedConnect,
-        http2::{
-            self, BodyReceiver, BodySender, FlowControlWindows, GatheredWrites, ReceivedBody,
-            declared_length,
-        },
-        incoming_body::{IncomingBody, InterimResponses, TrailerCheck as _},
-    },
-    request::{self, connection::ConnectionContext},
-    telemetry::{
-        metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause,
-    },
-};
+use crate::request::{self, connection::ConnectionContext};
 use bytes::Bytes;
 use config::{ErrorCode, unix_seconds};
 use h2::{
@@ -27,6 +14,14 @@ use h2::{
 };
 use http::{HeaderValue, Request, Response, header, request::Parts};
 use http_body::Body as _;
+use protocol::{
+    head_checks::ExtendedConnect,
+    http2::{
+        self, BodyReceiver, BodySender, FlowControlWindows, GatheredWrites, ReceivedBody,
+        declared_length,
+    },
+    incoming_body::{IncomingBody, InterimResponses, TrailerCheck as _},
+};
 use std::{
     cell::RefCell,
     future::{Future, poll_fn},
@@ -34,6 +29,9 @@ use std::{
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use telemetry::{
+    metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause,
 };
 
 /// The initial flow-control window of an HTTP/2 stream, in bytes.

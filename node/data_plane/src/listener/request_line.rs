@@ -4,9 +4,8 @@
 //! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no
 //! change, and are read once.
 
-use crate::{
-    protocol::message_splitter::MalformedMessage, request::connection::timer::ConnectionTimer,
-};
+use crate::request::connection::timer::ConnectionTimer;
+use protocol::message_splitter::MalformedMessage;
 
 /// For each byte, whether the fast scan of a request line stops there: at the line feed, at bytes
 /// that have to be percent-encoded in the request target, and at `#`, which is refused there.

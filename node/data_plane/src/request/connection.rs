@@ -6,25 +6,22 @@ pub(crate) mod open_streams;
 pub(crate) mod timer;
 
 use self::timer::ConnectionTimer;
-use crate::{
-    live::{
-        connection_counts::CountedConnection,
-        drain::DrainStage,
-        listeners::{ListenerSettings, LiveListener},
-    },
-    outbound::upstream::PrivateConnections,
-    protocol::{
-        caller_address::{AddressText, ConnectionFacts},
-        head_checks::CheckedHead,
-        tls::{ChainStanding, ClientChain, ServerTls},
-    },
-    request::{
-        environment::RequestEnvironment,
-        rejection::{Rejection, ResponseCut},
-    },
+use crate::request::{
+    environment::RequestEnvironment,
+    rejection::{Rejection, ResponseCut},
 };
 use actors::{credentials::certificate::ShownCertificate, service::EndpointFailure};
 use config::ListenerConfig;
+use live::{
+    connection_counts::CountedConnection,
+    drain::DrainStage,
+    listeners::{ListenerSettings, LiveListener},
+};
+use outbound::upstream::PrivateConnections;
+use protocol::{
+    caller_address::{AddressText, ConnectionFacts},
+    head_checks::CheckedHead,
+};
 use std::{
     net::SocketAddr,
     sync::{
@@ -33,6 +30,7 @@ use std::{
     },
     time::SystemTime,
 };
+use tls::{ChainStanding, ClientChain, ServerTls};
 
 /// What the requests on one connection of a caller share.
 pub struct ConnectionContext {
@@ -179,9 +177,8 @@ impl ConnectionContext {
         address: SocketAddr,
         server_name: Option<&str>,
     ) -> Arc<Self> {
-        use crate::{
-            live::connection_counts::ConnectionCountLimits, protocol::caller_address::address_text,
-        };
+        use live::connection_counts::ConnectionCountLimits;
+        use protocol::caller_address::address_text;
 
         let settings = listener.settings.load_full();
         let tls = settings.tls.clone();

@@ -7,19 +7,18 @@ mod log_line;
 mod moving;
 
 use self::deliverer::Deliverer;
-use crate::{
-    live::snapshot::Snapshot,
-    outbound::{Outbound, amqp::AmqpClient, redis::RedisQueue},
-    queues::{BrokerMessage, BrokerStatus, Message, MessageReader, Queue, QueueStatus},
-    request::{act::enqueue::X_SHOAL_HAS_PAGE, environment::RequestEnvironment},
-};
+use crate::request::{act::enqueue::X_SHOAL_HAS_PAGE, environment::RequestEnvironment};
 use actors::runtime::{
     background_task::{self, BackgroundTask},
     supervisor::{AddChildError, SupervisorHandle},
 };
+use amqp::AmqpClient;
 use cluster::{BoxFuture, log};
 use config::{AuthMethod, QueueConfig, QueueStore, is_identity_header};
 use http::HeaderName;
+use live::snapshot::Snapshot;
+use outbound::{Outbound, redis::RedisQueue};
+use queues::{BrokerMessage, BrokerStatus, Message, MessageReader, Queue, QueueStatus};
 use serde_json::{Value, json};
 use std::{
     future::pending,

@@ -9,33 +9,32 @@ use self::{
     body_resources::{BodyResources, CopyResources},
     page_resources::ListenerPaths,
 };
-use crate::{
-    bodies::memory::MemoryBudget,
-    cache::{
-        ResponseCache,
-        tier::{TierAnswer, TierQuestion},
-    },
-    live::{
-        bans::Bans,
-        connection_counts::{ConnectionCountLimits, ConnectionCounts},
-        current_snapshot::CurrentSnapshot,
-        pressure::NodePressure,
-        status::NodeStatus,
-    },
-    membership::cluster_node::ClusterNode,
-    outbound::redis::RedisStore,
-    protocol::{http2::WindowBudget, tls::TicketKeys},
-    queues::{Queues, SigningKeys},
-    telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
-    world::workers::WorkerSet,
-};
 use actors::{
     credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
     limiter::Limiter,
 };
+use bodies::memory::MemoryBudget;
+use cache::{
+    ResponseCache,
+    tier::{TierAnswer, TierQuestion},
+};
 use cluster::World;
 use config::{QueueConfig, RegionTier};
+use live::{
+    bans::Bans,
+    connection_counts::{ConnectionCountLimits, ConnectionCounts},
+    current_snapshot::CurrentSnapshot,
+    pressure::NodePressure,
+    status::NodeStatus,
+};
+use membership::cluster_node::ClusterNode;
+use outbound::redis::RedisStore;
+use protocol::http2::WindowBudget;
+use queues::{Queues, SigningKeys};
+use real_world::workers::WorkerSet;
 use std::{net::IpAddr, sync::Arc, time::Duration};
+use telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause};
+use tls::TicketKeys;
 
 /// The parts of the node that requests use. A node has one.
 pub struct RequestEnvironment {

@@ -7,36 +7,26 @@
 //! processors, so no service gets what was added for another. Limits are charged once, and no
 //! response headers are sent to the caller before the last attempt.
 
-use crate::{
-    live::snapshot::{LiveDestination, LiveRoute, LiveService},
-    protocol::incoming_body::IncomingBody,
-    request::{
-        admit::{
-            action::{self, ReceivedTarget},
-            choice::{self, Chosen, Failed, SkippedServices},
-            overload,
-        },
-        features::{
-            bodies,
-            process::ProcessedPath,
-            stream_usage,
-            whole_response::{self, Awaited},
-        },
-        prepare,
-        rejection::Rejection,
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            head::Arrival,
-            prepared::{Outgoing, PreparedAction, PreparedForward},
-            response_body::{Answer, ResponseBody},
-        },
+use crate::request::{
+    admit::{
+        action::{self, ReceivedTarget},
+        choice::{self, Chosen, Failed, SkippedServices},
+        overload,
     },
-    telemetry::{
-        access_log::AttemptOutcome,
-        metrics::FALLBACKS,
-        outcomes::{Outcome, Unserved},
-        rule_notes::LeftService,
+    features::{
+        bodies,
+        process::ProcessedPath,
+        stream_usage,
+        whole_response::{self, Awaited},
+    },
+    prepare,
+    rejection::Rejection,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        head::Arrival,
+        prepared::{Outgoing, PreparedAction, PreparedForward},
+        response_body::{Answer, ResponseBody},
     },
 };
 use actors::service::choice::Obstacle;
@@ -44,14 +34,22 @@ use api::outcomes::Reason;
 use bytes::Bytes;
 use config::KEY_HEADERS;
 use http::{HeaderMap, Method, Response, StatusCode, header, request::Parts};
+use live::snapshot::{LiveDestination, LiveRoute, LiveService};
+use protocol::incoming_body::IncomingBody;
 use std::{sync::Arc, time::Duration};
+use telemetry::{
+    access_log::AttemptOutcome,
+    metrics::FALLBACKS,
+    outcomes::{Outcome, Unserved},
+    rule_notes::LeftService,
+};
 
 /// The longest time for which a service is skipped in favour of its fallback after a 429 with
 /// `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A saved copy of a request's headers and body, from which it can be built again.
-pub(in crate::request) struct Spare {
+pub(crate) struct Spare {
     headers: HeaderMap,
     body: Bytes,
 }
@@ -101,7 +99,7 @@ enum LastResort<'a> {
 }
 
 /// Saves a copy of the request in `spare`, if it may be sent more than once.
-pub(in crate::request) async fn begin(
+pub(crate) async fn begin(
     spare: &mut Option<Box<Spare>>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
@@ -133,7 +131,7 @@ pub(in crate::request) async fn begin(
 /// Forwards a request, and on failure tries the route's fallbacks in turn. `action` is replaced for
 /// each further service. If the checks or the last attempt end in a rejection, `parts` gets back
 /// the headers that were saved in `spare`.
-pub(in crate::request) async fn forward<'a>(
+pub(crate) async fn forward<'a>(
     spare: Box<Spare>,
     action: &mut PreparedAction<'a>,
     awaited: &mut Option<Box<Awaited>>,

@@ -7,29 +7,27 @@ pub(super) mod guessing;
 pub(super) mod privacy;
 mod version_headers;
 
-use crate::{
-    live::auth,
-    request::{
-        features::{
-            cors, grpc_call,
-            links::{self, LinkMap},
-            login::RefusalPage,
-            redirect::with_one_slash,
-            set_cookie,
-        },
-        rejection::{McpRequestId, Rejection},
-        send::endpoint_cookie,
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            prepared::PreparedAction,
-            response_body::ResponseBody,
-        },
-        values::{template_context::TemplateContext, transform},
+use crate::request::{
+    features::{
+        cors, grpc_call,
+        links::{self, LinkMap},
+        login::RefusalPage,
+        redirect::with_one_slash,
+        set_cookie,
     },
-    telemetry::request_id::X_REQUEST_ID,
+    rejection::{McpRequestId, Rejection},
+    send::endpoint_cookie,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        prepared::PreparedAction,
+        response_body::ResponseBody,
+    },
+    values::{template_context::TemplateContext, transform},
 };
 use http::{Response, request::Parts};
+use live::auth;
+use telemetry::request_id::X_REQUEST_ID;
 
 /// Adapts an endpoint's response, also a cached one, for the caller: rewrites its links and
 /// cookies, and replaces an error body if the route has a page for that error.

@@ -10,27 +10,25 @@ mod needed_values;
 mod request;
 
 use self::fetch::{Ended, Failure};
-use crate::{
-    live::{auth::HeaderEdit, snapshot::LiveLookup},
-    request::{
-        admit::{
-            action::{self, ReceivedTarget},
-            conditions,
-        },
-        finish::privacy::FOR_CDNS,
-        rejection::Rejection,
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            lookup_results::LookupResults,
-        },
+use crate::request::{
+    admit::{
+        action::{self, ReceivedTarget},
+        conditions,
     },
-    telemetry::{otlp::CallPurpose, rule_notes::LookupResult},
+    finish::privacy::FOR_CDNS,
+    rejection::Rejection,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        lookup_results::LookupResults,
+    },
 };
 use config::{LookupConfig, LookupFailure, Route};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{HeaderName, HeaderValue, header, request::Parts};
+use live::{auth::HeaderEdit, snapshot::LiveLookup};
 use std::{sync::Arc, time::Duration};
+use telemetry::{otlp::CallPurpose, rule_notes::LookupResult};
 use tokio::time::timeout;
 
 /// Names the lookups without which a response was made.

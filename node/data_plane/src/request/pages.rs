@@ -7,24 +7,22 @@ mod login;
 pub mod token_service;
 pub(super) mod unparsed_head;
 
-use crate::{
-    protocol::incoming_body::IncomingBody,
-    request::{
-        admit::bans,
-        features::{cors, overload::pressure, redirect},
-        finish::own_answer,
-        rejection::Rejection,
-        state::{
-            admitted::Admission, context::RequestContext, early_answer::EarlyAnswer,
-            response_body::ResponseBody,
-        },
-        step::boxed_step,
+use crate::request::{
+    admit::bans,
+    features::{cors, overload::pressure, redirect},
+    finish::own_answer,
+    rejection::Rejection,
+    state::{
+        admitted::Admission, context::RequestContext, early_answer::EarlyAnswer,
+        response_body::ResponseBody,
     },
+    step::boxed_step,
 };
 use config::Importance;
 use http::{Response, request::Parts};
+use protocol::incoming_body::IncomingBody;
 
-pub(in crate::request) async fn respond(
+pub(crate) async fn respond(
     admission: Admission<'_>,
     parts: &mut Parts,
     body: IncomingBody,

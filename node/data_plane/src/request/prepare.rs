@@ -6,33 +6,31 @@ pub mod uploads;
 pub(super) mod upstream_head;
 
 use self::upstream_head::UpstreamHead;
-use crate::{
-    live::snapshot::LiveRoute,
-    outbound::request_body::{ReplayBuffer, UploadBody},
-    protocol::{head_checks::Upgrade, incoming_body::IncomingBody, request_target::RawTarget},
-    request::{
-        features::queueing,
-        send::upload::limited_upload,
-        state::{
-            admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
-            context::RequestContext,
-            head::CheckedRequest,
-            prepared::{Outgoing, PreparedAction, PreparedForward, SentRequest},
-            upstream_request::{AttemptBody, UpstreamRequest},
-        },
-        values::transform::wants_raw_query,
+use crate::request::{
+    features::queueing,
+    send::upload::limited_upload,
+    state::{
+        admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
+        context::RequestContext,
+        head::CheckedRequest,
+        prepared::{Outgoing, PreparedAction, PreparedForward, SentRequest},
+        upstream_request::{AttemptBody, UpstreamRequest},
     },
+    values::transform::wants_raw_query,
 };
 use actors::credentials::identity::Identity;
 use http::{Method, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
+use live::snapshot::LiveRoute;
+use outbound::request_body::{ReplayBuffer, UploadBody};
+use protocol::{head_checks::Upgrade, incoming_body::IncomingBody, request_target::RawTarget};
 use std::sync::Arc;
 
 /// Prepares the action of the request's route. A request that is forwarded takes the headers out of
 /// `parts`.
 #[inline(always)]
-pub(in crate::request) fn action<'a>(
+pub(crate) fn action<'a>(
     admitted: &mut AdmittedRequest<'a>,
     parts: &mut Parts,
     body: IncomingBody,
@@ -63,7 +61,7 @@ pub(in crate::request) fn action<'a>(
 
 /// Prepares the upstream request of a request whose action is to forward it.
 #[inline(always)]
-pub(in crate::request) fn forward<'a>(
+pub(crate) fn forward<'a>(
     admitted: &mut AdmittedRequest<'a>,
     parts: &mut Parts,
     body: IncomingBody,

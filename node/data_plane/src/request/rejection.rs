@@ -30,16 +30,14 @@ pub(crate) use path_refusal::PathRefusal;
 pub(crate) use value_refusal::ValueRefusal;
 
 use self::{limit_fields::RateLimitFields, version_refusal::VersionError};
-use crate::{
-    bodies::fault::BodyFault,
-    live::auth::RefusedResponse,
-    protocol::transcoding::{BadAnswer, CallRefusal},
-    queues::QueueRefusal,
-};
 use actors::credentials::{identity::AccessDenial, session::SessionFault};
+use bodies::fault::BodyFault;
 use config::{ErrorCode, Importance};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
+use live::auth::RefusedResponse;
+use queues::QueueRefusal;
 use std::{borrow::Cow, time::Duration};
+use transcoding::{BadAnswer, CallRefusal};
 
 /// The status under which a tunnel's connection is counted if it has reached an endpoint.
 pub(crate) const TUNNEL_OPENED: StatusCode = StatusCode::OK;

@@ -5,7 +5,7 @@ pub mod endpoint_cookie;
 pub(super) mod forward;
 pub(super) mod later_span;
 pub(super) mod outgoing;
-pub(in crate::request) mod relay;
+pub(crate) mod relay;
 pub mod token_exchange;
 pub(super) mod tunnel;
 pub(super) mod upload;

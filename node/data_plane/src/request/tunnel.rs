@@ -28,17 +28,15 @@ use super::{
         response_body::ResponseError,
     },
 };
-use crate::{
-    live::drain::DrainStage,
-    outbound::upstream::{Tunnel, UpstreamPermit},
-    telemetry::metrics::{GaugeGuard, TUNNEL_CONNECTIONS},
-};
 use bytes::Bytes;
 use cluster::BoxStream;
 use config::{Deadlines, ErrorCode};
 use http::{Method, request::Parts};
+use live::drain::DrainStage;
+use outbound::upstream::{Tunnel, UpstreamPermit};
 use std::{future::poll_fn, sync::Arc, time::Duration};
 use strum::IntoStaticStr;
+use telemetry::metrics::{GaugeGuard, TUNNEL_CONNECTIONS};
 use tokio::time::sleep;
 
 /// How long the last bytes of a side that has broken may wait for the other to take them.

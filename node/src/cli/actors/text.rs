@@ -226,7 +226,7 @@ fn activity(actor: &ActorReport) -> String {
 }
 
 /// Formats milliseconds with at most two units: `40ms`, `12s`, `3m05s`, `2h10m`, `4d06h`.
-pub(in crate::cli) fn format_duration(millis: u64) -> String {
+pub(crate) fn format_duration(millis: u64) -> String {
     let (seconds, minutes, hours) = (millis / 1_000, millis / 60_000, millis / 3_600_000);
     match hours {
         24.. => format!("{}d{:02}h", hours / 24, hours % 24),

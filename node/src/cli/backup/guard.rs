@@ -7,8 +7,9 @@ use super::{
     job::{BackupFailure, BackupJob},
     refused, restore,
 };
-use crate::{backup_report::BackupReport, cli::CliError};
+use crate::cli::CliError;
 use ::cluster::store::{Backup, BackupError, BackupLabel};
+use admin::backup_report::BackupReport;
 use std::{
     path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},

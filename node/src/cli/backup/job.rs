@@ -11,9 +11,8 @@ use crate::cli::{
 };
 use ::cluster::store::{Backup, BackupLabel};
 use config::Secret;
-use data_plane::{
-    membership::cluster_node::needs_records, queues, records::clients::format_date, usage,
-};
+use membership::cluster_node::needs_records;
+use records::clients::format_date;
 use serde_json::json;
 use std::{io, path::Path, time::SystemTime};
 

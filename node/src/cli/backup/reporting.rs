@@ -1,10 +1,8 @@
 //! Leaves the result of a backup in the node's `state_dir`, from where it reaches `shoal status`.
 
 use super::{BackupArgs, STREAM, job::BackupFailure, refused};
-use crate::{
-    backup_report::{self, BackupReport},
-    cli::{CliContext, CliError, Exit, Terminal, configured_node::ConfiguredNode},
-};
+use crate::cli::{CliContext, CliError, Exit, Terminal, configured_node::ConfiguredNode};
+use admin::backup_report::{self, BackupReport};
 use config::unix_seconds;
 use std::{
     path::{Path, PathBuf},

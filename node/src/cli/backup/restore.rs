@@ -13,18 +13,16 @@ use ::cluster::{
     store::{BACKUP_MAX, Backup, BackupError, BackupLabel, NodeStore, RegionAuthority, StoreError},
 };
 use config::{Secret, unix_seconds};
-use data_plane::{
-    membership::{authority::CertificateSigner, region_secret::RegionSecret},
-    usage::{self, HISTORY_FILE, History},
-};
+use membership::{authority::CertificateSigner, region_secret::RegionSecret};
 use serde_json::json;
 use std::{
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
+use usage::{HISTORY_FILE, History};
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// A backup file, a directory of backups, or `-` for standard input. For a directory, this
     /// node's newest backup is used, falling back to the newest from any node.
     file: PathBuf,
@@ -45,7 +43,7 @@ pub(in crate::cli) struct RestoreArgs {
 }
 
 /// A backup that has been read and decrypted.
-pub(in crate::cli) struct OpenedBackup {
+pub(crate) struct OpenedBackup {
     file: PathBuf,
     bytes: usize,
     label: BackupLabel,
@@ -55,7 +53,7 @@ pub(in crate::cli) struct OpenedBackup {
 impl OpenedBackup {
     /// Reads and decrypts a backup. From a directory it takes the newest backup of `node`, or else
     /// the newest of all.
-    pub(in crate::cli) fn open(
+    pub(crate) fn open(
         path: &Path,
         node: Option<&str>,
         sealed: &PassphraseArgs,
@@ -110,7 +108,7 @@ impl OpenedBackup {
 
     /// Returns the region's CA and the keyring, as the region's Kubernetes Secret had them when the
     /// backup was made.
-    pub(in crate::cli) fn region_secret(
+    pub(crate) fn region_secret(
         &self,
         cluster: &str,
         region: &str,
@@ -156,7 +154,7 @@ fn origin(label: &BackupLabel) -> String {
 
 /// Fails unless both region CAs have the same root. A node with `[cluster] authority` takes its
 /// keys from there, and another cluster's keys would make all API keys in the backup unusable.
-pub(in crate::cli) fn check_same_root(
+pub(crate) fn check_same_root(
     cluster: &str,
     restored: &RegionAuthority,
     present: &RegionAuthority,
@@ -180,7 +178,7 @@ pub(in crate::cli) fn check_same_root(
     })
 }
 
-pub(in crate::cli) fn restore(
+pub(crate) fn restore(
     args: &RestoreArgs,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
@@ -436,7 +434,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
 fn certify(
     directory: &Path,
     cluster: &str,
-    node: &config::NodeIdentity,
+    node: &config_reader::NodeIdentity,
     context: &CliContext,
 ) -> Result<(), CliError> {
     let memory =

@@ -5,12 +5,12 @@ use crate::cli::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_clien
 use api::keyring::ExportedSecret;
 use cluster::keyring::Keyring;
 use config::Secret;
-use data_plane::membership::region_secret::RegionSecret;
+use membership::region_secret::RegionSecret;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     /// The file to write. An existing file is replaced only if it contains an earlier secret for
     /// the same region. Default: standard output.
     file: Option<PathBuf>,

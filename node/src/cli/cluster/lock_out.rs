@@ -8,7 +8,7 @@ use super::{
 use crate::cli::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
 use api::keyring::{LockOutReport, LockOutRequest, NewAuthority};
 use config::strip_bom;
-use data_plane::membership::authority::{NODE_LIFE, RootAuthority};
+use membership::authority::{NODE_LIFE, RootAuthority};
 use serde_json::json;
 use std::{
     io::{self, Read as _},
@@ -19,7 +19,7 @@ const PATH: &str = "/v1/cluster/lock-out";
 const KEY_MAX: u64 = 64 << 10;
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     /// The node's name, as listed by `shoal members`.
     name: String,
     /// Perform the lock-out. Without this flag, the command only shows what would happen and exits

@@ -3,17 +3,17 @@
 use super::random_key;
 use crate::cli::CliError;
 use cluster::keyring::Keyring;
-use data_plane::membership::{authority::RootAuthority, region_secret::RegionSecret};
+use membership::{authority::RootAuthority, region_secret::RegionSecret};
 use std::time::{Duration, SystemTime};
 
 /// The root CA, and the secrets that all nodes share.
-pub(in crate::cli) struct ClusterRoot {
-    pub(in crate::cli) authority: RootAuthority,
-    pub(in crate::cli) keyring: Keyring,
+pub(crate) struct ClusterRoot {
+    pub(crate) authority: RootAuthority,
+    pub(crate) keyring: Keyring,
 }
 
 impl ClusterRoot {
-    pub(in crate::cli) fn create(cluster: &str, wall: SystemTime) -> Result<Self, CliError> {
+    pub(crate) fn create(cluster: &str, wall: SystemTime) -> Result<Self, CliError> {
         Ok(Self {
             authority: RootAuthority::create(cluster, wall)?,
             keyring: Keyring::new([random_key()?, random_key()?, random_key()?]),
@@ -21,7 +21,7 @@ impl ClusterRoot {
     }
 
     /// Creates a region's secret with a new CA, whose certificates are valid for `life`.
-    pub(in crate::cli) fn region_secret(
+    pub(crate) fn region_secret(
         &self,
         cluster: &str,
         region: &str,

@@ -15,7 +15,7 @@ use std::io;
 const PATH: &str = "/v1/cluster/rotate";
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     #[arg(value_enum)]
     secret: KeyPurposeArg,
     /// Perform the rotation. Without this flag, the command only shows what would happen and exits

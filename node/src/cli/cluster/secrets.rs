@@ -8,7 +8,7 @@ use super::{
 use crate::cli::{
     CliContext, CliError, Exit, OutputFormat, Terminal, configured_node::memory_error, duration,
 };
-use data_plane::membership::{
+use membership::{
     authority::{CertificateSigner, RootAuthority},
     region_secret::RegionSecret,
 };
@@ -23,7 +23,7 @@ use std::{
 };
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     /// The cluster name, which must match `[cluster] name`.
     cluster: String,
     /// A region to create a secret for. May be repeated or comma-separated, such as `eu,us`.

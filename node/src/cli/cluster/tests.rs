@@ -4,13 +4,11 @@ use super::*;
 use crate::cli::Cli;
 use ::cluster::{World, store::NodeStore};
 use clap::Parser;
-use data_plane::{
-    membership::{
-        enrolment::{EnrolmentClient, EnrolmentProof},
-        join_method::JoinMethod,
-    },
-    world::RealWorld,
+use membership::{
+    enrolment::{EnrolmentClient, EnrolmentProof},
+    join_method::JoinMethod,
 };
+use real_world::RealWorld;
 use std::os::unix::fs::PermissionsExt;
 
 struct NodeFolder {
@@ -140,7 +138,7 @@ fn the_first_node_starts_with_the_created_files() {
     let node = NodeFolder::new("west-1", "west");
     node.does("cluster init -c FOLDER/shoal.toml --certificate-life 60s");
     let world: Arc<dyn World> = Arc::new(RealWorld::new());
-    let loaded = ::config::load(
+    let loaded = config_reader::load(
         &node.directory.path().join("shoal.toml"),
         &::config::OsSource::default(),
     );

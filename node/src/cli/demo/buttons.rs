@@ -1,7 +1,7 @@
 //! The demo's buttons in the web console. They run the commands of `control`.
 
 use super::{network::DemoNetwork, nodes::REGIONS, spike::SPIKE_ROUTES, traffic::StatusCounts};
-use crate::admin::DemoControl;
+use admin::DemoControl;
 use api::console::{DemoSpikeCounts, DemoState};
 use std::{array::from_fn, sync::Arc};
 use tokio::sync::{Mutex, mpsc};

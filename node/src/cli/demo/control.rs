@@ -38,7 +38,7 @@ const FLOOD: u32 = 60;
 const FLOOD_FOR: Duration = Duration::from_secs(60);
 
 #[derive(clap::Subcommand, Debug, Clone, PartialEq)]
-pub(in crate::cli) enum DemoCommand {
+pub(crate) enum DemoCommand {
     /// Create a network partition between the two regions.
     Partition(ControlArgs),
     /// Kill a node.
@@ -61,7 +61,7 @@ pub(in crate::cli) enum DemoCommand {
 }
 
 #[derive(clap::Args, Debug, Clone, PartialEq)]
-pub(in crate::cli) struct ControlArgs {
+pub(crate) struct ControlArgs {
     /// The demo's control address, as printed at startup.
     #[arg(long, value_name = "ADDR", default_value_t = CONTROL)]
     at: SocketAddr,

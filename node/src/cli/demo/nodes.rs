@@ -6,10 +6,12 @@ use super::{
     buttons::DemoButtons,
     network::{DemoNetwork, RegionWorld},
 };
-use crate::{RunningNode, StartError, start_with_options};
-use ::config::{GatewayConfig, OsSource, load_text};
+use ::config::{GatewayConfig, OsSource};
 use cluster::{Disk, World, offload, store::DOCUMENTS_FILE};
-use data_plane::membership::cluster_node::ClusterStartError;
+use config_reader::load_text;
+use lifecycle::{running_node::RunningNode, startup::start_with_options};
+use live::start_error::StartError;
+use membership::cluster_node::ClusterStartError;
 use std::{
     collections::HashMap,
     io,
@@ -237,15 +239,15 @@ impl DemoCluster {
             world: self.world.clone(),
             region: seat.region,
             network: self.network.clone(),
-            log: data_plane::telemetry::log::to_standard_error(),
+            log: telemetry::log::to_standard_error(),
         });
 
         let (environment, buttons) = (Arc::new(self.environment()), self.buttons.clone());
-        let given = crate::StartOptions {
+        let given = lifecycle::startup::StartOptions {
             insecure_dev: true,
             environment,
             demo: Some(buttons),
-            ..crate::StartOptions::default()
+            ..lifecycle::startup::StartOptions::default()
         };
 
         let threads = NodeRuntime::new().map_err(|error| StartError::Bind {

@@ -121,7 +121,7 @@ fn read(
 }
 
 /// Reads the documents of a directory, and asks no node. Also returns the folder of each.
-pub(in crate::cli) fn read_listed(
+pub(crate) fn read_listed(
     path: &Path,
     context: &CliContext,
     terminal: &mut Terminal<'_>,

@@ -7,9 +7,10 @@ use super::{
     document_path,
 };
 use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
-use ::config::{ConfigSource, DocumentContent, OsSource, pack_document, with_plain_line_ends};
+use ::config::{ConfigSource, DocumentContent, OsSource, with_plain_line_ends};
 use api::documents::{DocumentFiles, ListedDocument, RevisionWithFiles};
 use cluster::documents::BlobId;
+use config_reader::pack_document;
 use serde_json::json;
 use std::{
     cell::RefCell,
@@ -30,7 +31,7 @@ const WRITTEN: &str = ".shoal-export";
 const READS_MAX: usize = 5;
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct ExportArgs {
+pub(crate) struct ExportArgs {
     /// The directory to export to. It will contain one subdirectory per document, and a
     /// documents.toml listing their names and revisions.
     #[arg(value_name = "FOLDER")]
@@ -51,7 +52,7 @@ struct Served {
     files: BTreeMap<PathBuf, Arc<[u8]>>,
 }
 
-pub(in crate::cli) fn export(
+pub(crate) fn export(
     args: &ExportArgs,
     context: &CliContext,
     terminal: &mut Terminal<'_>,

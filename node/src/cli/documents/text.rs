@@ -1,13 +1,11 @@
 //! Formats the admin API's responses about configuration documents as text for a terminal.
 
-use crate::{
-    cli::table::aligned,
-    documents::{held_sentence, hold_sentence},
-};
+use crate::cli::table::aligned;
 use api::documents::{
     ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument,
     ListedRevision, MemberDocuments, ObjectsDiff, TrialStageReport,
 };
+use documents::{held_sentence, hold_sentence};
 use std::fmt::Write;
 
 /// The most names in one comma-separated list of the output about configuration documents. Further
@@ -426,7 +424,7 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
 }
 
 /// Formats a line for each member that does not simply serve the cluster's configuration documents.
-pub(in crate::cli) fn member_lines(members: &[MemberDocuments]) -> String {
+pub(crate) fn member_lines(members: &[MemberDocuments]) -> String {
     let mut out = String::new();
     let has_followers = members.iter().any(|member| member.source == "cluster");
     for member in members {

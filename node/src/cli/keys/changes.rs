@@ -8,7 +8,7 @@ use std::io;
 
 /// Members that do not know of a revocation yet go on accepting the key.
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct MissingMembersArgs {
+pub(crate) struct MissingMembersArgs {
     /// Exit with 0 instead of 7 if some members have not received the change yet.
     #[arg(long)]
     pub(super) accept_missing: bool,
@@ -17,7 +17,7 @@ pub(in crate::cli) struct MissingMembersArgs {
 impl MissingMembersArgs {
     /// Prints which members have not confirmed a change of replicated records, and what to do about
     /// it. Returns `Exit::TimedOut` if there are any, unless the operator accepts missing members.
-    pub(in crate::cli) fn exit_status(
+    pub(crate) fn exit_status(
         &self,
         held_by: Option<&RecordHolders>,
         terminal: &mut Terminal<'_>,
@@ -59,7 +59,7 @@ impl MissingMembersArgs {
 
 /// Prints the result of a change of replicated records: the node's reply for JSON output, or else
 /// the text `done` followed by how many nodes have the change.
-pub(in crate::cli) fn print_change<T>(
+pub(crate) fn print_change<T>(
     done: &str,
     reply: &Received<T>,
     notes: &RecordChangeNotes,
@@ -78,7 +78,7 @@ pub(in crate::cli) fn print_change<T>(
 
 /// Prints a new API key. As text, only the key goes to standard output, and everything else to
 /// standard error.
-pub(in crate::cli) fn print_secret(
+pub(crate) fn print_secret(
     made: &Received<CreatedApiKey>,
     output: OutputFormat,
     terminal: &mut Terminal<'_>,
@@ -142,7 +142,7 @@ pub(super) fn warn(notes: &RecordChangeNotes, terminal: &mut Terminal<'_>) -> io
 
 /// Formats how far a change has spread, as in `on 6 of 6 nodes in 0.31 s`, with the members that do
 /// not have it yet.
-pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> String {
+pub(crate) fn replication_text(held_by: Option<&RecordHolders>) -> String {
     let RecordHolders {
         nodes,
         of,

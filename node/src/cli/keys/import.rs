@@ -11,7 +11,7 @@ mod key_state;
 mod kong;
 mod row;
 mod table;
-pub(in crate::cli) mod yaml;
+pub(crate) mod yaml;
 
 use self::{
     client_names::KnownClient,
@@ -67,7 +67,7 @@ const OUTCOMES: [(KeyOutcome, &str); 7] = [
 ];
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     /// File to import, or `-` for standard input.
     file: PathBuf,
     /// Label for the system that the keys come from. An import only changes keys with the same

@@ -15,7 +15,7 @@ use http::Method;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     name: String,
     /// Scope that the client's tokens may have. May be repeated. Default: the previous secret's
     /// scopes.

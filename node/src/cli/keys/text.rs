@@ -168,17 +168,17 @@ pub(super) fn verdict_text(verdict: &ApiKeyVerdict) -> String {
 }
 
 /// `2026-12-17`: the day of a date of the admin API, which is in UTC.
-pub(in crate::cli) fn day(date: &str) -> String {
+pub(crate) fn day(date: &str) -> String {
     or_dash(date).chars().take(10).collect()
 }
 
 /// Shortens a date of the admin API to the minute, as in `2026-12-17 21:45`.
-pub(in crate::cli) fn minute(date: &str) -> String {
+pub(crate) fn minute(date: &str) -> String {
     second(date).chars().take(16).collect()
 }
 
 /// Shortens a date of the admin API to the second, as in `2026-12-17 21:45:00`.
-pub(in crate::cli) fn second(date: &str) -> String {
+pub(crate) fn second(date: &str) -> String {
     or_dash(date)
         .chars()
         .take(19)
@@ -186,12 +186,12 @@ pub(in crate::cli) fn second(date: &str) -> String {
         .replace('T', " ")
 }
 
-pub(in crate::cli) fn or_dash(text: &str) -> String {
+pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.into()
 }
 
 /// Escapes control characters, for strings that others have chosen and that go to a terminal.
-pub(in crate::cli) fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
             if c.is_control() {

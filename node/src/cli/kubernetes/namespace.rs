@@ -2,7 +2,7 @@
 
 use crate::cli::{CliContext, CliError};
 use config::is_dns_label;
-use data_plane::outbound::kubernetes::{ApiServer, KubernetesApi, SERVICE_ACCOUNT};
+use outbound::kubernetes::{ApiServer, KubernetesApi, SERVICE_ACCOUNT};
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]

@@ -9,7 +9,7 @@ use crate::cli::{CliContext, CliError, Exit, Terminal, block_on, cluster::check_
 use serde::Deserialize;
 
 #[derive(clap::Args, Debug)]
-pub(in crate::cli) struct Args {
+pub(crate) struct Args {
     /// Name of the release's Deployment or StatefulSet.
     #[arg(long, value_name = "NAME")]
     name: String,

@@ -1,10 +1,8 @@
 //! The text of `shoal status`: one block for each incident, and then the notes.
 
 use super::Status;
-use crate::{
-    admin::analysis::{incidents::few, watch::rounded},
-    cli::count,
-};
+use crate::cli::count;
+use admin::analysis::{incidents::few, watch::rounded};
 use api::{
     incidents::{Affected, Incident},
     outcomes::Change,

@@ -10,6 +10,7 @@ use super::{
     offline_node::OfflineNode,
     poll_once,
 };
+use admin::fuzzing::{FuzzCluster, read_verdict, send_verdict};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use cluster::{
@@ -18,7 +19,6 @@ use cluster::{
     keyring::Keyring,
     peers::fuzzing::check_enrol_reply,
 };
-use node::admin::fuzzing::{FuzzCluster, read_verdict, send_verdict};
 use prost::Message;
 use proto::{AskRequest, EnrolReply, EnrolRequest, codec::WireMessage};
 use std::fmt::Write;

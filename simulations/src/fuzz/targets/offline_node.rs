@@ -2,8 +2,9 @@
 
 use super::membership;
 use crate::world::SimWorld;
+use admin::fuzzing;
 use cluster::{BoxFuture, BoxStream, Disk, Listener, World, dns};
-use node::{RunningNode, admin::fuzzing};
+use node::RunningNode;
 use std::{
     io,
     net::SocketAddr,
@@ -46,7 +47,7 @@ impl OfflineNode {
 
         let running = runtime.block_on(async {
             let world = membership::world();
-            let loaded = config::load_text(Path::new("shoal.toml"), CONFIGURATION, &*world);
+            let loaded = config_reader::load_text(Path::new("shoal.toml"), CONFIGURATION, &*world);
             let gateway = loaded.gateway.expect("the configuration is valid");
             let started = node::start(Arc::new(OfflineWorld(world)), gateway).await;
 

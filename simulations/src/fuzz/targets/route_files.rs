@@ -120,7 +120,8 @@ fn route(setting: &str, file: &[u8]) -> Option<Arc<Route>> {
         "[listen.main]\nbind = '127.0.0.1:80'\n[service.a]\nendpoints = ['http://127.0.0.1:81']\n\
          [[route]]\nmatch = '/'\nservice = 'a'\n{setting}"
     );
-    let gateway = config::load_text(Path::new("shoal.toml"), &text, &AnyFile(file)).gateway?;
+    let gateway =
+        config_reader::load_text(Path::new("shoal.toml"), &text, &AnyFile(file)).gateway?;
     gateway.routes.iter().next().cloned()
 }
 

@@ -69,11 +69,7 @@ struct WaveFindings {
 }
 
 /// Returns a summary and the broken invariants.
-pub(in crate::scenarios) fn run(
-    seed: u64,
-    trace: &Trace,
-    history: &History,
-) -> (String, Vec<Violation>) {
+pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "stampede");
     let (failing, freezes, fetches) = (
         rng.below(NODES.len()),

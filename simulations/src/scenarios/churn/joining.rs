@@ -15,7 +15,7 @@ use cluster::{
     keyring::{Keyring, SecretKey},
     store::{NodeStore, RegionAuthority},
 };
-use data_plane::membership::{
+use membership::{
     authority::{CertificateSigner, NODE_LIFE, RootAuthority},
     region_secret::RegionSecret,
 };

@@ -20,7 +20,8 @@ use crate::{
 };
 use cluster::{Disk, World as _};
 use futures_util::future::LocalBoxFuture;
-use node::{StartOptions, lifecycle::reload::ConfigFiles, start_with_options};
+use lifecycle::reload::ConfigFiles;
+use node::{StartOptions, start_with_options};
 use std::{
     cell::{Cell, RefMut},
     collections::HashMap,

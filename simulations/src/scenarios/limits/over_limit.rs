@@ -72,7 +72,7 @@ struct Trial {
 }
 
 /// Plays each kind of caller once, in a cluster and under a limit that the seed chooses.
-pub(in crate::scenarios) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
+pub(crate) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
     type Play = fn(&mut Trial) -> String;
     let callers: [(&str, &[_], Play); 4] = [
         ("pauses", &FAST_LIMITS, Trial::exceed_with_pauses),

@@ -101,7 +101,7 @@ struct Trial {
 }
 
 /// Plays each kind of fault under a fast rate and some under a slow one, in a cluster and with callers that the seed chooses.
-pub(in crate::scenarios) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
+pub(crate) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
     let mut violations = Vec::new();
     let fast_limits = LIMITS.map(|(rate, burst)| (per_second(rate), burst));
     for (fault, limits, name) in [

@@ -408,7 +408,7 @@ mod tests {
 
     /// The top-level keys of a table, from the page that is generated from the code.
     fn keys_of(heading: &str) -> BTreeSet<String> {
-        let manual = config::manual();
+        let manual = config_reader::manual();
         let section = manual
             .split("\n## ")
             .find(|section| section.starts_with(heading))
@@ -482,7 +482,7 @@ mod tests {
         let tunnels = Tunnels(std::array::from_fn(|_| Some(all.clone())));
         let text = format!("{}\n{}", tunnels.table(), tunnels::listeners());
 
-        let loaded = config::load_text(texts::FILE.as_ref(), &text, &texts::AnyNode);
+        let loaded = config_reader::load_text(texts::FILE.as_ref(), &text, &texts::AnyNode);
         assert!(loaded.gateway.is_some(), "{:?}", loaded.problems);
     }
 

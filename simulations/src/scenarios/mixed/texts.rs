@@ -544,7 +544,7 @@ pub(super) fn check_document(document: &Document) -> Result<(), String> {
         main_document(Defaults::default()),
         try_document_text(&document)?
     );
-    let loaded = config::load_text(Path::new(FILE), &text, &AnyNode);
+    let loaded = config_reader::load_text(Path::new(FILE), &text, &AnyNode);
     loaded
         .problems
         .iter()

@@ -4,11 +4,17 @@
 //! replaced: addresses, certificates, and the other nodes. The real files are read once, before the
 //! simulation begins.
 
-use super::super::cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan};
-use super::super::spike::CALLERS_NETWORK;
-use super::{service::EndpointPorts, store::STORE};
+use super::{
+    super::{
+        cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan},
+        spike::CALLERS_NETWORK,
+    },
+    service::EndpointPorts,
+    store::STORE,
+};
 use cluster::lock;
-use config::{BanRule, ConfigSource, GatewayConfig, LoadResult, OsSource, Rate};
+use config::{BanRule, ConfigSource, GatewayConfig, OsSource, Rate};
+use config_reader::LoadResult;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
@@ -85,7 +91,7 @@ impl Recorded {
             unset: Mutex::default(),
         };
         Self {
-            loaded: config::load(path, &source),
+            loaded: config_reader::load(path, &source),
             files: take(&mut lock(&source.files)),
             environment: take(&mut lock(&source.environment)),
             unset: take(&mut lock(&source.unset)),
@@ -216,7 +222,7 @@ impl SimConfig {
             std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
 
         // Simulated nodes have names of their own.
-        environment.insert(config::HOST_NAME_VARIABLE.into(), "node".into());
+        environment.insert(config_reader::HOST_NAME_VARIABLE.into(), "node".into());
 
         let mut recorded = Recorded::load(&path, &environment, &MadeUp::default());
         if recorded.errors() > 0 {
@@ -236,7 +242,7 @@ impl SimConfig {
         let path = PathBuf::from("/etc/shoal.toml");
         let files = BTreeMap::from([(path.clone(), text.as_bytes().to_vec())]);
         let environment = HashMap::new();
-        let written = gateway_or_problems(config::load(
+        let written = gateway_or_problems(config_reader::load(
             &path,
             &StoredSource {
                 files: &files,
@@ -364,7 +370,7 @@ impl SimConfig {
             files: &self.files,
             environment: &self.environment,
         };
-        self.gateway = gateway_or_problems(config::load(&self.path, &stored_source))
+        self.gateway = gateway_or_problems(config_reader::load(&self.path, &stored_source))
             .map_err(|error| format!("adapted for the simulation, {error}"))?;
         Ok(())
     }

@@ -102,7 +102,7 @@ fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
     }
 }
 
-/// The same as the Lua script in `node/data_plane/src/outbound/redis.rs`. The arguments are the
+/// The same as the Lua script in `node/outbound/src/redis.rs`. The arguments are the
 /// number of keys, the keys, and for each key the interval between tokens, the greatest debt, the
 /// cost, and whether the limit is enforced.
 fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {

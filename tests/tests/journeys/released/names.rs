@@ -5,12 +5,12 @@
 //! makes the same lines from today's build.
 
 use clap::Command;
-use data_plane::telemetry::{
+use serde_json::{Value, json};
+use std::{collections::BTreeSet, env, fs};
+use telemetry::{
     metrics::{FAMILIES, MetricKind},
     problems::ProblemKind,
 };
-use serde_json::{Value, json};
-use std::{collections::BTreeSet, env, fs};
 
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/names.txt");
 
@@ -114,7 +114,7 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
 }
 
 fn add_configuration(names: &mut Names) {
-    let schema = config::json_schema();
+    let schema = config_reader::json_schema();
 
     for Declared { path, word } in declared_by(&schema, &schema) {
         // A key is written alike in a table and in a list of tables.
@@ -127,7 +127,7 @@ fn add_configuration(names: &mut Names) {
 }
 
 fn add_admin_api(names: &mut Names) {
-    let document = node::admin::openapi_document();
+    let document = admin::openapi_document();
 
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {

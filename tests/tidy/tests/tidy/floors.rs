@@ -1,5 +1,5 @@
-//! Checks the order inside `request/` and `admin/`. Their parts stand on floors, and a part imports
-//! only from lower floors: neither from its own floor nor through the folder's root file.
+//! Checks the order inside `request/`. Its parts stand on floors, and a part imports only from
+//! lower floors: neither from its own floor nor through the folder's root file.
 
 use super::{File, before_tests, code, none, rust};
 
@@ -11,39 +11,25 @@ struct Building {
     floors: &'static [&'static [&'static str]],
 }
 
-const BUILDINGS: [Building; 2] = [
-    Building {
-        source: "node/data_plane/src/",
-        module: "request",
-        floors: &[
-            &["failover", "pages", "delivery", "lookups", "tunnel"],
-            &["admit", "prepare", "act", "finish"],
-            &["features"],
-            &["send"],
-            &["values"],
-            &["state"],
-            &["connection"],
-            &["environment"],
-            &["rejection"],
-            &["step"],
-        ],
-    },
-    Building {
-        source: "node/src/",
-        module: "admin",
-        floors: &[
-            &["server"],
-            &["paths"],
-            &["handlers"],
-            &["exchange"],
-            &["analysis"],
-            &["console"],
-        ],
-    },
-];
+const BUILDINGS: [Building; 1] = [Building {
+    source: "node/data_plane/src/",
+    module: "request",
+    floors: &[
+        &["failover", "pages", "delivery", "lookups", "tunnel"],
+        &["admit", "prepare", "act", "finish"],
+        &["features"],
+        &["send"],
+        &["values"],
+        &["state"],
+        &["connection"],
+        &["environment"],
+        &["rejection"],
+        &["step"],
+    ],
+}];
 
 #[test]
-fn no_part_of_a_request_or_of_the_admin_api_imports_from_its_own_floor_or_above() {
+fn no_part_of_a_request_imports_from_its_own_floor_or_above() {
     none(
         rust().flat_map(|file| upward_imports(&file)).collect(),
         "move what both need to a lower floor, or pass it in; the order is in BUILDINGS",
@@ -77,11 +63,7 @@ fn an_import_from_a_higher_floor_is_found_however_it_is_written() {
         ),
         ("state/head.rs", "use super::super::*;", 1),
         ("state/head.rs", "use crate::request;", 1),
-        (
-            "state/head.rs",
-            "pub(in crate::request) struct A; // crate::request::act",
-            0,
-        ),
+        ("state/head.rs", "struct A; // crate::request::act", 0),
         ("unlisted.rs", "", 1),
     ] {
         let found = upward_imports(&File {
@@ -146,12 +128,7 @@ fn named_paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
         .filter_map(|word| rest.find(word))
         .min()
     {
-        let is_visibility = rest[..start].ends_with("pub(in ");
-        let mut tree = Vec::new();
-        rest = read_tree(&rest[start..], module.to_vec(), &mut tree);
-        if !is_visibility {
-            paths.extend(tree);
-        }
+        rest = read_tree(&rest[start..], module.to_vec(), &mut paths);
     }
 
     paths

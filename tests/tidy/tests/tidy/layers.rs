@@ -6,37 +6,19 @@ use std::sync::LazyLock;
 /// The modules of a crate, from the top. Each imports only from those after it.
 const LAYERS: &[(&str, &[&str])] = &[
     (
-        "node/src/",
+        "node/admin/src/",
         &[
-            "cli",
-            "lifecycle",
-            "admin",
+            "server",
+            "paths",
+            "handlers",
+            "exchange",
+            "analysis",
+            "console",
             "node",
-            "documents",
-            "objects",
             "backup_report",
-            "inputs",
         ],
     ),
-    (
-        "node/data_plane/src/",
-        &[
-            "listener",
-            "request",
-            "membership",
-            "live",
-            "records",
-            "previous_release",
-            "outbound",
-            "usage",
-            "queues",
-            "cache",
-            "bodies",
-            "telemetry",
-            "protocol",
-            "world",
-        ],
-    ),
+    ("node/data_plane/src/", &["listener", "request"]),
     (
         "actors/src/",
         &[
@@ -91,10 +73,9 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["envoy_yaml", "objects", "convert"],
     ),
     (
-        "config/src/",
+        "config/reader/src/",
         &[
             "diff",
-            "object_key",
             "pack",
             "assembly",
             "check",
@@ -103,13 +84,24 @@ const LAYERS: &[(&str, &[&str])] = &[
             "findings",
             "loader",
             "sections",
-            "gateway_config",
             "shared_definitions",
             "own_pages",
             "file",
+        ],
+    ),
+    (
+        "config/src/",
+        &[
+            "newer_protection",
+            "changes",
+            "way_back",
+            "own_addresses",
+            "object_key",
+            "gateway_config",
             "descriptor_table",
             "protection",
             "routing_table",
+            "hosts",
             "pattern",
             "gateway",
             "bodies",
@@ -145,26 +137,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files that may import from above, each with its reason.
-const EXCEPTIONS: [(&str, &str); 2] = [
-    (
-        "node/src/admin/tests/test_node.rs",
-        "starts the real node that the tests of the admin API ask",
-    ),
-    (
-        "node/src/admin/server/fuzzing.rs",
-        "is given a running node by the fuzzer",
-    ),
-];
-
 #[test]
 fn no_import_points_upwards() {
-    let is_checked = |file: &File| EXCEPTIONS.iter().all(|(path, _)| file.path != *path);
     none(
-        rust()
-            .filter(is_checked)
-            .flat_map(|file| upward_imports(&file))
-            .collect(),
+        rust().flat_map(|file| upward_imports(&file)).collect(),
         "move what both need down, or pass it in; the order is in LAYERS",
     );
 }
@@ -173,36 +149,36 @@ fn no_import_points_upwards() {
 fn an_import_that_points_upwards_is_found_however_it_is_written() {
     let check = |path: &str, text: &str, expected: usize| {
         let found = upward_imports(&File {
-            path: format!("node/data_plane/src/{path}"),
+            path: format!("node/admin/src/{path}"),
             text: text.into(),
         });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
 
     check(
-        "request/forward.rs",
-        "use crate::{live::{listener, status}, request::Rejection, world};",
+        "handlers/bans.rs",
+        "use crate::{exchange::{paths, server}, handlers::Bans, node};",
         0,
     );
     check(
-        "live/snapshot.rs",
-        "use crate::{live::status,\n request::Rejection, listener::{a, b}};",
+        "exchange/query.rs",
+        "use crate::{exchange::error,\n handlers::Bans, server::{a, b}};",
         2,
     );
     check(
-        "telemetry.rs",
-        "fn f() { crate::listener::accept() } // crate::request",
+        "console.rs",
+        "fn f() { crate::server::accept() } // crate::paths",
         1,
     );
-    check("telemetry.rs", "use crate::Exported;", 1);
+    check("console.rs", "use crate::Exported;", 1);
     check(
-        "request/forward.rs",
-        "use super::super::listener; use super::cors;",
+        "handlers/bans.rs",
+        "use super::super::server; use super::cache;",
         1,
     );
     check(
-        "request.rs",
-        "use super::listener;\n#[cfg(test)]\nmod tests { use super::*; }",
+        "handlers.rs",
+        "use super::server;\n#[cfg(test)]\nmod tests { use super::*; }",
         1,
     );
     check("unlisted.rs", "", 1);
@@ -225,7 +201,7 @@ fn a_name_from_the_root_of_config_counts_for_the_module_that_exports_it() {
     );
     check(
         "gateway/route.rs",
-        "use crate::{GatewayConfig, RouteId, RoutingTable, load_text};",
+        "use crate::{GatewayConfig, RouteId, RoutingTable, ConfigDiff};",
         3,
     );
 
@@ -328,14 +304,14 @@ const READS_FOREIGN_JSON: [&str; 5] = [
     "node/src/cli/documents.rs",
     "node/src/cli/kubernetes.rs",
     "node/src/cli/keys/import/kong",
-    "node/src/admin/analysis/impact/schema_fit",
-    "node/src/admin/paths/openapi.rs",
+    "node/admin/src/analysis/impact/schema_fit",
+    "node/admin/src/paths/openapi.rs",
 ];
 
 #[test]
 fn commands_and_handlers_read_no_reply_by_string_keys() {
     let is_checked = |path: &str| {
-        ["node/src/cli", "node/src/admin"]
+        ["node/src/cli", "node/admin/src"]
             .iter()
             .any(|folder| path.starts_with(folder))
             && !path.contains("tests")

@@ -8,7 +8,7 @@ use super::{
     syntax::Directive,
 };
 use crate::convert::toml_text::Keys;
-use config::file::choice::PAGE_MAX;
+use config_reader::file::choice::PAGE_MAX;
 use serde_json::{Map, Value, json};
 use std::{path::Path, rc::Rc};
 

@@ -2,7 +2,8 @@
 //! identity. shoal would remove it, and the original does not.
 
 use crate::convert::toml_text::Table;
-use config::{IdentityHeaders, load_text, source::WithoutExternalValues};
+use config::{IdentityHeaders, source::WithoutExternalValues};
+use config_reader::load_text;
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -46,7 +46,7 @@ pub(super) enum TunnelPart {
 
 impl Output {
     /// Adds a tunnel. Its first key is its preferred id, and `listen` names one listener.
-    pub(in crate::convert) fn add_tunnel(&mut self, mut tunnel: Table) {
+    pub(crate) fn add_tunnel(&mut self, mut tunnel: Table) {
         tunnel.header = TUNNEL_HEADER.into();
         if let Some((_, id)) = tunnel.keys.first_mut() {
             // Tunnels and routes share their ids.
@@ -64,18 +64,18 @@ impl Output {
     }
 
     /// Counts a tunnel that cannot be written at all, and lists the `reasons` at the top.
-    pub(in crate::convert) fn omit_tunnel(&mut self, reasons: &[String]) {
+    pub(crate) fn omit_tunnel(&mut self, reasons: &[String]) {
         self.head.extend(reasons.iter().map(|it| closed_line(it)));
         self.tunnels.omitted += 1;
     }
 
-    pub(in crate::convert) fn has_tunnels(&self) -> bool {
+    pub(crate) fn has_tunnels(&self) -> bool {
         !self.tunnels.tables.is_empty()
     }
 
     /// Returns the keys of a tunnel that refuses all connections. Every tunnel needs a service, so
     /// this defines one whose endpoint can never be a socket.
-    pub(in crate::convert) fn refusing_keys(&mut self) -> Keys {
+    pub(crate) fn refusing_keys(&mut self) -> Keys {
         let nowhere = vec![
             ("endpoints", json!(["unix:/dev/null"])),
             ("protocol", "tcp".into()),

@@ -21,40 +21,40 @@ use std::{collections::BTreeMap, hash::Hash, path::PathBuf};
 
 /// A listener of a Gateway or ListenerSet.
 #[derive(Clone, Default)]
-pub(in crate::objects) struct Listener {
-    pub(in crate::objects) name: String,
-    pub(in crate::objects) port: u16,
+pub(crate) struct Listener {
+    pub(crate) name: String,
+    pub(crate) port: u16,
     /// The listener's host name. Empty means all hosts.
-    pub(in crate::objects) hostname: String,
+    pub(crate) hostname: String,
     protocol: String,
     /// Whether callers use TLS, be it terminated or passed through.
-    pub(in crate::objects) is_tls: bool,
-    pub(in crate::objects) is_passthrough: bool,
+    pub(crate) is_tls: bool,
+    pub(crate) is_passthrough: bool,
     /// Whether the listener's port has an HTTPS listener, whose names a tunnel for all hosts would
     /// take.
-    pub(in crate::objects) is_beside_https: bool,
+    pub(crate) is_beside_https: bool,
     /// The kinds of routes that may attach.
-    pub(in crate::objects) kinds: Vec<ObjectKind>,
+    pub(crate) kinds: Vec<ObjectKind>,
     /// The namespaces whose routes may attach, from `allowedRoutes.namespaces`.
-    pub(in crate::objects) namespaces: NamespaceRule,
+    pub(crate) namespaces: NamespaceRule,
     /// The name of the shoal listener (socket) that serves this Gateway listener's routes. `None`
     /// if they are not served.
-    pub(in crate::objects) socket: Option<String>,
+    pub(crate) socket: Option<String>,
     /// The hosts of other listeners on the same port that fall within this listener's host name, as
     /// `a.example.com` does within `*.example.com`.
-    pub(in crate::objects) narrower: Vec<String>,
+    pub(crate) narrower: Vec<String>,
     /// Whether the listener has a host name and belongs to a ListenerSet outside the Gateway's
     /// namespace. The Gateway's owner has not chosen such a host, so the ListenerSet has to claim
     /// it against other namespaces, as a route does.
-    pub(in crate::objects) is_delegated: bool,
+    pub(crate) is_delegated: bool,
     /// `narrower` without the hosts of delegated listeners. A route on this listener claims none of
     /// these hosts, since it cannot get their requests. It does claim the host of a delegated
     /// listener, or else any ListenerSet could take that host from the route's namespace.
-    pub(in crate::objects) narrower_of_gateway: Vec<String>,
+    pub(crate) narrower_of_gateway: Vec<String>,
     pub(super) certificates: Vec<CertificateFiles>,
     pub(super) client_ca: Option<PathBuf>,
     /// Why the condition `Accepted` is false.
-    pub(in crate::objects) refused: Option<Problem>,
+    pub(crate) refused: Option<Problem>,
     /// Another cause for that, with which the listener still holds its port and host, so that no
     /// other listener gets its connections.
     blocked: Option<Problem>,
@@ -166,12 +166,12 @@ impl Listener {
     }
 
     /// Returns the kind of the listener's routes, if they become tunnels.
-    pub(in crate::objects) fn tunnel_kind(&self) -> Option<ObjectKind> {
+    pub(crate) fn tunnel_kind(&self) -> Option<ObjectKind> {
         let kind = self.served_kinds().first().copied();
         kind.filter(|kind| kind.is_tunnel_route())
     }
 
-    pub(in crate::objects) fn sees_client_certificates(&self) -> bool {
+    pub(crate) fn sees_client_certificates(&self) -> bool {
         self.client_ca.is_some() && !self.is_passthrough
     }
 
@@ -524,7 +524,7 @@ fn record_narrower_hosts(on_port: &[ListenerIndex], groups: &mut [ListenerGroup<
 
 /// Whether the host pattern `outer` matches every host that `inner` matches. An empty pattern
 /// matches all hosts.
-pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
+pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
         || outer == inner
         || outer
@@ -534,7 +534,7 @@ pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
 
 /// Whether `from` and `selector` of an `allowedRoutes` or `allowedListeners` rule admit a
 /// namespace. `own` is that of the object with the rule.
-pub(in crate::objects) fn is_admitted(
+pub(crate) fn is_admitted(
     rule: &NamespaceRule,
     default: FromNamespaces,
     own: &str,

@@ -58,15 +58,15 @@ const ACCESS_KEYWORDS: [&str; 12] = [
 /// What a node remembers about the pod ports that it assigns to Kubernetes Gateways: which are in
 /// use, were freed recently, or could not be bound.
 #[derive(Clone, Default)]
-pub(in crate::objects) struct PortHistory {
+pub(crate) struct PortHistory {
     /// The ports that Services had as targets at the last update.
     claimed: BTreeSet<u16>,
     /// The recently freed ports, each with the time at which it was freed.
     freed: BTreeMap<u16, Instant>,
     /// The ports that the node could not bind.
-    pub(in crate::objects) unbound: BTreeSet<u16>,
+    pub(crate) unbound: BTreeSet<u16>,
     /// The time of the current translation.
-    pub(in crate::objects) now: Option<Instant>,
+    pub(crate) now: Option<Instant>,
 }
 
 impl PortHistory {
@@ -441,9 +441,7 @@ fn status_addresses(service: &Service) -> Vec<Value> {
 }
 
 /// Returns the addresses of a Service, each with its type: `ip` or `hostname`.
-pub(in crate::objects) fn addresses_of(
-    service: &Service,
-) -> impl Iterator<Item = (&'static str, &String)> {
+pub(crate) fn addresses_of(service: &Service) -> impl Iterator<Item = (&'static str, &String)> {
     let spec = &service.spec;
     let uses_cluster_ip = spec.r#type != "LoadBalancer" && spec.external_ips.is_empty();
 
@@ -471,7 +469,7 @@ fn balancer_address(address: &BalancerAddress) -> Option<(&'static str, &String)
 /// Returns the merge patch that turns the `present` Service into the desired one, or `None` if
 /// nothing differs. `present` is in the stored form, which has `labels` and `annotations` at the
 /// top level and not in `metadata`.
-pub(in crate::objects) fn service_patch(desired: &Value, present: &Value) -> Option<Value> {
+pub(crate) fn service_patch(desired: &Value, present: &Value) -> Option<Value> {
     // In a merge patch, `null` removes a key.
     let mut patch = desired.clone();
     let written: Value =

@@ -18,7 +18,8 @@ use crate::objects::{
     table::{Origin, Table},
     texts,
 };
-use config::{AuthRule, documents::ObjectFiles, networks, shared_definitions::SharedDefinitions};
+use config::{AuthRule, documents::ObjectFiles, networks};
+use config_reader::shared_definitions::SharedDefinitions;
 use ipnet::IpNet;
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use crate::objects::{
     part::{PartDraft, RouteDraft},
     problem::Reason,
 };
-use config::check::ErrorServiceDraft;
+use config_reader::check::ErrorServiceDraft;
 use serde_json::json;
 
 #[derive(Default)]

@@ -172,7 +172,7 @@ fn check_snippet(
 
 /// Converts a resolved `auth-signin` into a provider's `login`. As in ingress-nginx, the URL to
 /// return to is appended unless `parameter` is already there.
-pub(in crate::objects) fn login_address(resolved: &str, parameter: &str) -> String {
+pub(crate) fn login_address(resolved: &str, parameter: &str) -> String {
     let mut login = resolved
         .replace("$(http_host)", "$(host)")
         .replace("$(escaped_request_uri)", "$(request_uri)");

@@ -26,12 +26,12 @@ const ALIASES_MAX: usize = 64;
 
 /// What is known about the hosts of all Ingresses.
 #[derive(Clone, Default)]
-pub(in crate::objects) struct IngressHosts {
-    pub(in crate::objects) facts: HashMap<String, HostFacts>,
+pub(crate) struct IngressHosts {
+    pub(crate) facts: HashMap<String, HostFacts>,
     /// The paths of all Ingresses, each with its host.
-    pub(in crate::objects) paths: HashSet<(String, String)>,
+    pub(crate) paths: HashSet<(String, String)>,
     /// Which namespace may use which host.
-    pub(in crate::objects) owners: HostOwners,
+    pub(crate) owners: HostOwners,
     /// The listeners for Ingresses that have TLS.
     pub(super) tls_listeners: Vec<ListenerName>,
     /// One of them that requires client certificates.
@@ -42,7 +42,7 @@ pub(in crate::objects) struct IngressHosts {
 
 /// The settings that all Ingresses of one host share.
 #[derive(Clone, Hash, Default)]
-pub(in crate::objects) struct HostFacts {
+pub(crate) struct HostFacts {
     /// The oldest Ingress that has the host.
     pub(super) oldest: Option<ObjectKey>,
     /// The Ingresses that name the host but may not use it, each with the namespace that owns the
@@ -131,7 +131,7 @@ fn claim(host: &str, namespace: &Arc<str>, kind: ClaimKind) -> Claim {
 }
 
 impl IngressHosts {
-    pub(in crate::objects) fn only_owners(self) -> Self {
+    pub(crate) fn only_owners(self) -> Self {
         Self {
             owners: self.owners,
             ..Self::default()
@@ -140,7 +140,7 @@ impl IngressHosts {
 
     /// Updates the facts about all hosts from the Ingresses in `store`. `base` is the node's own
     /// configuration, whose routes also name hosts.
-    pub(in crate::objects) fn update(
+    pub(crate) fn update(
         &mut self,
         store: &ObjectStore,
         settings: &ObjectSettings,

@@ -19,7 +19,7 @@ use crate::{
         table::{Origin, Table},
     },
 };
-use config::{check::RouteExtras, shared_definitions::SharedDefinitions};
+use config_reader::{check::RouteExtras, shared_definitions::SharedDefinitions};
 use serde_json::json;
 use std::sync::Arc;
 

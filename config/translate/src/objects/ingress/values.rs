@@ -16,7 +16,7 @@ pub(super) fn switch(written: &str) -> Option<bool> {
     }
 }
 
-pub(in crate::objects) fn set_body_size(written: &str, keys: &mut Table) -> Option<()> {
+pub(crate) fn set_body_size(written: &str, keys: &mut Table) -> Option<()> {
     let (number, unit) = with_unit(written)?;
     let unit = match unit {
         "" => "B",
@@ -35,11 +35,7 @@ pub(in crate::objects) fn set_body_size(written: &str, keys: &mut Table) -> Opti
 }
 
 /// Parses an nginx timeout and sets it for each of `names` in the route's `deadlines`.
-pub(in crate::objects) fn set_timeouts(
-    names: &[&str],
-    written: &str,
-    keys: &mut Table,
-) -> Option<()> {
+pub(crate) fn set_timeouts(names: &[&str], written: &str, keys: &mut Table) -> Option<()> {
     let (number, unit) = with_unit(written)?;
     if number == 0 || !matches!(unit, "" | "ms" | "s" | "m" | "h" | "d") {
         return None;
@@ -176,7 +172,7 @@ fn has_variable(text: &str) -> bool {
 }
 
 /// Clears the host bits of a network in CIDR notation, because nginx ignores them.
-pub(in crate::objects) fn network(written: &str) -> String {
+pub(crate) fn network(written: &str) -> String {
     match written.parse::<ipnet::IpNet>() {
         Ok(network) => network.trunc().to_string(),
         Err(_) => written.to_string(),
@@ -202,7 +198,7 @@ fn is_word(text: &str, punctuation: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
-pub(in crate::objects) fn set_buffering(value: &str, keys: &mut Table) -> Option<()> {
+pub(crate) fn set_buffering(value: &str, keys: &mut Table) -> Option<()> {
     let is_on = match value {
         "on" => true,
         "off" => false,

@@ -228,7 +228,7 @@ fn may_have_top_level_alternatives(regex: &str) -> bool {
 
 /// Escapes a path so that no part of it is read as a capture (`{id}`, `/:id`) or a wildcard (`*`).
 /// Existing percent escapes stay.
-pub(in crate::objects) fn literal_path(path: &str) -> String {
+pub(crate) fn literal_path(path: &str) -> String {
     let escaped = path
         .split('%')
         .map(paths::encode)

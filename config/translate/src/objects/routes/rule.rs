@@ -24,7 +24,7 @@ use crate::objects::{
     tls_policy,
     translator::Outcome,
 };
-use config::check::ShareDraft;
+use config_reader::check::ShareDraft;
 use serde_json::{Value, json};
 
 /// Gateway API mirrors requests of every method, so the mirror lists them all.

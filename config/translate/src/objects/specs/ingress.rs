@@ -69,7 +69,7 @@ pub(crate) enum PathType {
 }
 
 impl BackendPort {
-    pub(in crate::objects) fn port(&self) -> Option<Port> {
+    pub(crate) fn port(&self) -> Option<Port> {
         self.number
             .map(Port::Number)
             .or_else(|| self.name.clone().map(Port::Name))

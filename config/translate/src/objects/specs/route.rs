@@ -24,7 +24,7 @@ pub(crate) struct ParentRef {
 impl ParentRef {
     /// Returns the Gateway or ListenerSet that this reference names from `namespace`, or `None` for
     /// any other kind.
-    pub(in crate::objects) fn key(&self, namespace: &str) -> Option<ObjectKey> {
+    pub(crate) fn key(&self, namespace: &str) -> Option<ObjectKey> {
         let kind = match (
             self.group.as_deref().unwrap_or(GATEWAY_GROUP),
             self.kind.as_deref().unwrap_or("Gateway"),
@@ -192,7 +192,7 @@ pub(crate) enum MethodCondition {
 
 impl RouteSpec {
     /// Drops the fields that a route of this kind does not have, so that they count as unknown.
-    pub(in crate::objects) fn reduced_to(mut self, kind: ObjectKind) -> Self {
+    pub(crate) fn reduced_to(mut self, kind: ObjectKind) -> Self {
         if kind == ObjectKind::TcpRoute {
             self.hostnames.clear();
         }
@@ -215,7 +215,7 @@ impl RouteSpec {
 }
 
 impl BackendRef {
-    pub(in crate::objects) fn reference(&self) -> Reference {
+    pub(crate) fn reference(&self) -> Reference {
         Reference {
             group: self.group.clone(),
             kind: self.kind.clone(),

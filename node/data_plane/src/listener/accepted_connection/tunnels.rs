@@ -4,24 +4,22 @@
 //! speak first, as MySQL does.
 
 use super::{AcceptedConnection, Opening, Purpose};
-use crate::{
-    live::drain::DrainStage,
-    protocol::{
-        client_hello::{Hello, HelloReader, normal_name},
-        postgres,
-        stream_layers::PrefixedStream,
-    },
-    request::{
-        boxed,
-        connection::timer::ConnectionTimer,
-        tunnel::{self, OpenTunnel},
-    },
-    telemetry::metrics::ConnectionRefusal,
-    world::TunnelSocket,
+use crate::request::{
+    boxed,
+    connection::timer::ConnectionTimer,
+    tunnel::{self, OpenTunnel},
 };
 use cluster::BoxStream;
 use config::{Route, TunnelKind};
+use live::drain::DrainStage;
+use protocol::{
+    client_hello::{Hello, HelloReader, normal_name},
+    postgres,
+    stream_layers::PrefixedStream,
+};
+use real_world::TunnelSocket;
 use std::{io, sync::Arc};
+use telemetry::metrics::ConnectionRefusal;
 use tokio::{io::AsyncReadExt as _, time::timeout};
 
 /// The room for each read of a ClientHello.
@@ -36,7 +34,7 @@ enum Opened {
 }
 
 impl AcceptedConnection {
-    pub(in crate::listener) async fn serve_with_tunnels(self, stream: BoxStream) {
+    pub(crate) async fn serve_with_tunnels(self, stream: BoxStream) {
         let live = self.listener.clone();
 
         // Boxed, so that a quiet tunnel does not keep the memory that the other stages need.

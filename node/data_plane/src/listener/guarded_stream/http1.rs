@@ -3,12 +3,9 @@
 //! closing the caller's socket.
 
 use super::GuardedStream;
-use crate::{
-    listener::request_line::RequestLineEscaper,
-    protocol::message_splitter::{MalformedMessage, MessageSplitter},
-    request::connection::timer::Sequel,
-    world::PlainSocket,
-};
+use crate::{listener::request_line::RequestLineEscaper, request::connection::timer::Sequel};
+use protocol::message_splitter::{MalformedMessage, MessageSplitter};
+use real_world::PlainSocket;
 use std::{
     future::poll_fn,
     io,
@@ -52,7 +49,7 @@ pub(super) struct Http1Guard {
 impl GuardedStream {
     /// Waits for bytes from the caller, and keeps no buffer meanwhile. Returns false if the caller
     /// has closed its sending side.
-    pub(in crate::listener) async fn wait_for_bytes(&mut self) -> io::Result<bool> {
+    pub(crate) async fn wait_for_bytes(&mut self) -> io::Result<bool> {
         poll_fn(|cx| self.poll_peek(cx)).await
     }
 
@@ -146,15 +143,15 @@ impl GuardedStream {
         Ok(())
     }
 
-    pub(in crate::listener) fn is_between_requests(&self) -> bool {
+    pub(crate) fn is_between_requests(&self) -> bool {
         self.http1.messages.is_between()
     }
 
-    pub(in crate::listener) fn takes_files(&mut self) -> bool {
+    pub(crate) fn takes_files(&mut self) -> bool {
         PlainSocket::of(&mut self.io).is_some()
     }
 
-    pub(in crate::listener) fn allow_large_parts(&mut self, are_allowed: bool) {
+    pub(crate) fn allow_large_parts(&mut self, are_allowed: bool) {
         if std::mem::replace(&mut self.takes_large_parts, are_allowed) != are_allowed
             && let Some(socket) = PlainSocket::of(&mut self.io)
         {
@@ -185,7 +182,7 @@ impl GuardedStream {
         Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
 
-    pub(in crate::listener) fn poll_send_file(
+    pub(crate) fn poll_send_file(
         &mut self,
         cx: &mut Context<'_>,
         file: BorrowedFd<'_>,
@@ -260,13 +257,13 @@ impl GuardedStream {
         self.http1.keeps_connection || self.timer.is_suspended()
     }
 
-    pub(in crate::listener) fn malformed(&self) -> Option<MalformedMessage> {
+    pub(crate) fn malformed(&self) -> Option<MalformedMessage> {
         self.http1.malformed
     }
 
     /// Prepares the stream for a new hyper connection, which first reads `unread`: the bytes that
     /// the previous one had not parsed.
-    pub(in crate::listener) fn resume(&mut self, unread: &[u8]) {
+    pub(crate) fn resume(&mut self, unread: &[u8]) {
         self.timer.set_suspended(false);
         self.http1 = Http1Guard {
             half_closed: self.http1.half_closed,
@@ -281,7 +278,7 @@ impl GuardedStream {
 
     /// Prepares the stream for a new hyper connection that sends the error response to a request
     /// that could not be parsed. That connection reads a placeholder request and nothing else.
-    pub(in crate::listener) fn prepare_rejection(&mut self) {
+    pub(crate) fn prepare_rejection(&mut self) {
         self.timer.set_suspended(false);
         self.http1 = Http1Guard::default();
         (self.ahead, self.ahead_read) = (PLACEHOLDER_REQUEST.to_vec(), 0);

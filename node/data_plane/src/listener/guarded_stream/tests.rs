@@ -64,9 +64,7 @@ fn bounds() -> ListenerBounds {
 
 #[test]
 fn a_write_is_stalled_no_longer_than_its_flush() {
-    let timer = Arc::new(ConnectionTimer::new(Arc::new(
-        crate::world::RealWorld::new(),
-    )));
+    let timer = Arc::new(ConnectionTimer::new(Arc::new(real_world::RealWorld::new())));
     let mut guarded = GuardedStream::new(
         Box::new(BufferingStream::default()),
         Vec::new(),
@@ -96,9 +94,7 @@ fn a_write_is_stalled_no_longer_than_its_flush() {
 
 #[test]
 fn a_socket_takes_large_parts_until_a_response_is_no_file() {
-    let timer = Arc::new(ConnectionTimer::new(Arc::new(
-        crate::world::RealWorld::new(),
-    )));
+    let timer = Arc::new(ConnectionTimer::new(Arc::new(real_world::RealWorld::new())));
     let mut guarded = GuardedStream::new(
         Box::new(BufferingStream::default()),
         Vec::new(),

@@ -4,20 +4,12 @@
 
 mod page;
 
-use crate::{
-    protocol::{incoming_body::IncomingBody, request_target::query_values},
-    records::{
-        audit::{AuditEvent, record_event},
-        clients::accounts::{Account, AccountChange, AccountRefusal, is_current},
-    },
-    request::{
-        environment::RequestEnvironment,
-        features::{caller_limits, plain_page::plain_page, small_body::read_whole},
-        rejection::{OperationRefusal, Rejection},
-        state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
-        values::{caller::Caller, credentials::is_of_trusted_page},
-    },
-    telemetry::metrics::ACCOUNT_CHANGES,
+use crate::request::{
+    environment::RequestEnvironment,
+    features::{caller_limits, plain_page::plain_page, small_body::read_whole},
+    rejection::{OperationRefusal, Rejection},
+    state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
+    values::{caller::Caller, credentials::is_of_trusted_page},
 };
 use actors::credentials::api_keys::ApiKey;
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
@@ -25,9 +17,15 @@ use bytes::Bytes;
 use cluster::offload;
 use config::AccountPolicy;
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use protocol::{incoming_body::IncomingBody, request_target::query_values};
+use records::{
+    audit::{AuditEvent, record_event},
+    clients::accounts::{Account, AccountChange, AccountRefusal, is_current},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
+use telemetry::metrics::ACCOUNT_CHANGES;
 use tokio::time::timeout;
 
 const BODY_MAX: usize = 1_024;
@@ -52,7 +50,7 @@ struct NewKey {
     name: String,
 }
 
-pub(in crate::request) async fn answer(
+pub(crate) async fn answer(
     (policy, body): (&Arc<AccountPolicy>, &mut IncomingBody),
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,

@@ -4,24 +4,17 @@
 mod message_key;
 mod status_page;
 
-use crate::{
-    bodies::{fault::BodyFault, json_field},
-    live::snapshot::LiveRoute,
-    outbound::{added_headers::added_names, redis::RedisQueue},
-    protocol::known_headers::QUALIFYING_HEADERS,
-    queues::{BrokerMessage, Envelope, Message, MessageId, Queue, QueueRefusal, Stored},
-    request::{
-        environment::RequestEnvironment,
-        features::{bodies, cache, queueing::X_SHOAL_MESSAGE_ID},
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, pending_purge::PendingPurge,
-            prepared::PreparedForward, response_body::ResponseBody,
-        },
-        values::credentials::ServiceHeaders,
+use crate::request::{
+    environment::RequestEnvironment,
+    features::{bodies, cache, queueing::X_SHOAL_MESSAGE_ID},
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, pending_purge::PendingPurge,
+        prepared::PreparedForward, response_body::ResponseBody,
     },
-    telemetry::otlp::CallPurpose,
+    values::credentials::ServiceHeaders,
 };
+use ::bodies::{fault::BodyFault, json_field};
 use bytes::Bytes;
 use config::{
     AuthMethod, Enqueue, QueueConfig, QueueStore, WHOLE_BODY_MAX, WebhookSender, is_identity_header,
@@ -30,7 +23,12 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts,
     response::Builder,
 };
+use live::snapshot::LiveRoute;
+use outbound::{added_headers::added_names, redis::RedisQueue};
+use protocol::known_headers::QUALIFYING_HEADERS;
+use queues::{BrokerMessage, Envelope, Message, MessageId, Queue, QueueRefusal, Stored};
 use std::{num::NonZeroU64, sync::Arc};
+use telemetry::otlp::CallPurpose;
 
 /// The caller's headers that every queued message keeps beside [`QUALIFYING_HEADERS`]: those about
 /// its body and its trace.
@@ -40,14 +38,13 @@ const ALWAYS_KEPT_HEADERS: &str = "\
 
 /// An internal header that marks a queued message whose outcome the caller can poll on a status
 /// page. The header is not delivered.
-pub(in crate::request) const X_SHOAL_HAS_PAGE: HeaderName =
-    HeaderName::from_static("x-shoal-has-page");
+pub(crate) const X_SHOAL_HAS_PAGE: HeaderName = HeaderName::from_static("x-shoal-has-page");
 
 /// A message that is about to be stored, with what its queue needs besides.
-pub(in crate::request) struct NewMessage {
-    pub(in crate::request) message: Message,
+pub(crate) struct NewMessage {
+    pub(crate) message: Message,
     /// The request's value for `group` of the route's `enqueue` settings.
-    pub(in crate::request) group: Option<Vec<u8>>,
+    pub(crate) group: Option<Vec<u8>>,
 }
 
 /// Returns the names of the headers that external services have set.
@@ -56,7 +53,7 @@ fn changed_headers(parts: &Parts) -> &[HeaderName] {
     of_services.map_or(&[], |names| &names.0)
 }
 
-pub(in crate::request) async fn store(
+pub(crate) async fn store(
     forward: &mut PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
@@ -80,7 +77,7 @@ pub(in crate::request) async fn store(
     stored
 }
 
-pub(in crate::request) async fn status(
+pub(crate) async fn status(
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
     context: &RequestContext,
@@ -169,7 +166,7 @@ fn slack_challenge(
 
 /// Stores a message in a queue, and waits for the confirmation for as long as the queue's
 /// configuration allows.
-pub(in crate::request) async fn store_message(
+pub(crate) async fn store_message(
     new: NewMessage,
     queue: &Arc<Queue>,
     config: &QueueConfig,

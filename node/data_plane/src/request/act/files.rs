@@ -8,30 +8,27 @@ mod lookup;
 mod spelling;
 
 use self::lookup::{FileSearch, Found};
-use crate::{
-    cache::conditions::{Conditions, Selection},
-    request::{
-        features::{
-            compression::{self, accepted_codings},
-            conditions, redirect,
-        },
-        rejection::{FileRefusal, Rejection},
-        state::{
-            admitted::AdmittedRequest,
-            context::RequestContext,
-            prepared::PreparedAction,
-            response_body::{
-                ResponseBody, StreamedBody, UpstreamBody,
-                file_body::{FileBody, FileReader, OpenFile},
-            },
-            upstream_request::AttemptBody,
-        },
-        values::{as_served, caller_values::PathOwner, transform},
+use crate::request::{
+    features::{
+        compression::{self, accepted_codings},
+        conditions, redirect,
     },
+    rejection::{FileRefusal, Rejection},
+    state::{
+        admitted::AdmittedRequest,
+        context::RequestContext,
+        prepared::PreparedAction,
+        response_body::{
+            ResponseBody, StreamedBody, UpstreamBody,
+            file_body::{FileBody, FileReader, OpenFile},
+        },
+        upstream_request::AttemptBody,
+    },
+    values::{as_served, caller_values::PathOwner, transform},
 };
 use bytes::Bytes;
-use config::unix_time;
-use config::{PathRewrite, PathTemplatePart, Route};
+use cache::conditions::{Conditions, Selection};
+use config::{PathRewrite, PathTemplatePart, Route, unix_time};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use std::{
     ops::Range,
@@ -45,7 +42,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves a static file on a route that has no service. Methods other than GET and HEAD are
 /// refused.
-pub(in crate::request) async fn answer(
+pub(crate) async fn answer(
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
     context: &RequestContext,
@@ -59,7 +56,7 @@ pub(in crate::request) async fn answer(
 
 /// Serves a static file if the request names one, by replacing `action` with the response.
 /// Otherwise the request goes on to the service.
-pub(in crate::request) async fn try_first(
+pub(crate) async fn try_first(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,

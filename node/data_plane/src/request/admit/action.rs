@@ -2,39 +2,38 @@
 //! it is redirected to.
 
 use super::{choice, routing::operation_index};
-use crate::{
-    bodies::fault::BodyFault,
-    live::snapshot::{LiveAction, LiveDestination, LiveRoute, LiveService},
-    protocol::{request_target, transcoding::Transcoder},
-    request::{
-        features::{grpc_call, mcp, operation_list, redirect},
-        rejection::{Rejection, ValueRefusal},
-        send::endpoint_cookie,
-        state::{
-            admitted::{ForwardTarget, ResolvedAction},
-            facts::{ChoiceHooks, RequestFacts},
-            head::{Arrival, CheckedRequest},
-        },
-        values::{
-            as_served::FieldNames, caller_values::PathOwner, template_context::TemplateContext,
-            transform,
-        },
+use crate::request::{
+    features::{grpc_call, mcp, operation_list, redirect},
+    rejection::{Rejection, ValueRefusal},
+    send::endpoint_cookie,
+    state::{
+        admitted::{ForwardTarget, ResolvedAction},
+        facts::{ChoiceHooks, RequestFacts},
+        head::{Arrival, CheckedRequest},
+    },
+    values::{
+        as_served::FieldNames, caller_values::PathOwner, template_context::TemplateContext,
+        transform,
     },
 };
 use actors::{credentials::identity::Identity, service::choice::Affinity};
+use bodies::fault::BodyFault;
 use config::{BalancePolicy, Route, RouteDocument, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
 use http::{Method, Uri, request::Parts, uri::PathAndQuery};
+use live::snapshot::{LiveAction, LiveDestination, LiveRoute, LiveService};
+use protocol::request_target;
+use transcoding::Transcoder;
 
 /// The target of a request as the caller has sent it, and the length that it declares for its body.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct ReceivedTarget<'a> {
-    pub(in crate::request) uri: &'a Uri,
-    pub(in crate::request) declared_length: Option<u64>,
+pub(crate) struct ReceivedTarget<'a> {
+    pub(crate) uri: &'a Uri,
+    pub(crate) declared_length: Option<u64>,
 }
 
 /// Resolves the action of the route. `chosen` is the destination, if the route forwards.
 #[inline(always)]
-pub(in crate::request) fn resolve<'a>(
+pub(crate) fn resolve<'a>(
     live: &'a LiveRoute,
     chosen: Option<&'a LiveDestination>,
     checked: &CheckedRequest<'_>,
@@ -124,7 +123,7 @@ fn check_size_for_failover(
 /// Works out the path that a service gets, and which of its endpoints the request prefers. Refuses
 /// an upgrade, a path or a declared length that the route does not allow for this service.
 #[inline(always)]
-pub(in crate::request) fn forward_target<'a>(
+pub(crate) fn forward_target<'a>(
     live: &'a LiveRoute,
     to: &'a LiveDestination,
     checked: &CheckedRequest<'_>,

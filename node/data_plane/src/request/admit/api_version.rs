@@ -1,10 +1,9 @@
 //! Chooses the version of an API that a request asks for.
 
-use crate::{
-    protocol::request_target::query_values, request::rejection::version_refusal::VersionError,
-};
+use crate::request::rejection::version_refusal::VersionError;
 use config::{ApiConfig, ApiVersion, RouteVersions, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use protocol::request_target::query_values;
 
 /// The name of the capture in a route's path pattern that holds the API version.
 const CAPTURE: &str = "version";
@@ -17,11 +16,11 @@ const QUOTED_MAX: usize = 40;
 
 /// What a request says about the version that it wants.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct VersionRequest<'a> {
+pub(crate) struct VersionRequest<'a> {
     /// The request's path in normal form.
-    pub(in crate::request) path: &'a str,
-    pub(in crate::request) query: &'a str,
-    pub(in crate::request) headers: &'a HeaderMap,
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+    pub(crate) headers: &'a HeaderMap,
 }
 
 /// A name that no version of the API has, cut to `QUOTED_MAX` characters.
@@ -30,7 +29,7 @@ struct UnknownVersion(String);
 /// Returns the index of the API version that the request asks for. The first source (path, header,
 /// query or media type) that names a version decides, even if it does not exist: another version
 /// could answer in a form that the caller does not understand.
-pub(in crate::request) fn choose_version(
+pub(crate) fn choose_version(
     versions: &RouteVersions,
     request: VersionRequest<'_>,
 ) -> Result<usize, VersionError> {
@@ -246,7 +245,8 @@ fn looks_like_version(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use config::{OsSource, load_text};
+    use config::OsSource;
+    use config_reader::load_text;
     use std::path::Path;
 
     fn versions(from: &str, path: &str, default: &str) -> RouteVersions {

@@ -1,15 +1,15 @@
 //! Refuses banned callers. `live/bans.rs` stores the bans.
 
 use super::{hooks::BanHooks, identify::Identification};
-use crate::{
-    live::{
-        bans::{BanCaller, FoundBan},
-        snapshot::LiveRoute,
-    },
-    request::{environment::RequestEnvironment, rejection::Rejection, state::head::CheckedRequest},
+use crate::request::{
+    environment::RequestEnvironment, rejection::Rejection, state::head::CheckedRequest,
 };
 use actors::credentials::identity::{Client, Credential, Identity};
 use config::Route;
+use live::{
+    bans::{BanCaller, FoundBan},
+    snapshot::LiveRoute,
+};
 use std::{net::IpAddr, time::Duration};
 
 /// Refuses a banned caller whose request has no route. A ban on the address does not apply to a
@@ -17,7 +17,7 @@ use std::{net::IpAddr, time::Duration};
 /// does not lock out an office. It does apply to a caller with a password, which could otherwise go
 /// on guessing.
 #[inline(always)]
-pub(in crate::request) fn check(
+pub(crate) fn check(
     checked: &CheckedRequest<'_>,
     caller: Option<&Identity>,
     hooks: &mut impl BanHooks,
@@ -32,7 +32,7 @@ pub(in crate::request) fn check(
 /// Refuses a banned caller on a route, before any asynchronous step. A session or an opaque token
 /// that only waits for its renewal counts as verified, so bans of its address do not apply to it.
 #[inline(always)]
-pub(in crate::request) fn check_on_route(
+pub(crate) fn check_on_route(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,
@@ -50,7 +50,7 @@ pub(in crate::request) fn check_on_route(
 
 /// Refuses a banned client whose identity is known only after an asynchronous check of its
 /// credential.
-pub(in crate::request) fn check_client(
+pub(crate) fn check_client(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,
@@ -82,7 +82,7 @@ pub(super) fn check_open_connection(
 
 /// Returns how long a client that asks for a token is still banned. Services may accept the token
 /// without asking the gateway.
-pub(in crate::request) fn time_left_for_client(
+pub(crate) fn time_left_for_client(
     client: &Client,
     address: IpAddr,
     environment: &RequestEnvironment,

@@ -9,17 +9,14 @@ use super::{
     identify::{self, Identification},
     sent_path,
 };
-use crate::{
-    live::snapshot::{LiveAction, LiveDestination, LiveFallback, LiveRoute, LiveService},
-    request::{
-        features::{cache, conditions, mcp},
-        rejection::Rejection,
-        send::endpoint_cookie,
-        state::{
-            context::is_grpc,
-            facts::{ChoiceHooks, RequestFacts},
-            head::{Arrival, CheckedRequest},
-        },
+use crate::request::{
+    features::{cache, conditions, mcp},
+    rejection::Rejection,
+    send::endpoint_cookie,
+    state::{
+        context::is_grpc,
+        facts::{ChoiceHooks, RequestFacts},
+        head::{Arrival, CheckedRequest},
     },
 };
 use actors::{
@@ -28,6 +25,7 @@ use actors::{
 };
 use config::Fallback;
 use http::request::Parts;
+use live::snapshot::{LiveAction, LiveDestination, LiveFallback, LiveRoute, LiveService};
 use smallvec::SmallVec;
 use std::{sync::Arc, time::Instant};
 
@@ -39,9 +37,9 @@ pub struct SkippedServices(pub Vec<(Arc<LiveService>, Obstacle)>);
 /// A destination, and the route whose settings apply there. Each fallback has its own variant of
 /// the route.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct Chosen<'a> {
-    pub(in crate::request) route: &'a LiveRoute,
-    pub(in crate::request) destination: &'a LiveDestination,
+pub(crate) struct Chosen<'a> {
+    pub(crate) route: &'a LiveRoute,
+    pub(crate) destination: &'a LiveDestination,
 }
 
 impl<'a> Chosen<'a> {
@@ -63,7 +61,7 @@ impl<'a> Chosen<'a> {
 
 /// How a request has failed at a service.
 #[derive(Clone, Copy)]
-pub(in crate::request) enum Failed {
+pub(crate) enum Failed {
     Status(u16),
     /// A request that is not idempotent has ended with this status, and may have been carried out.
     Write(u16),
@@ -73,7 +71,7 @@ pub(in crate::request) enum Failed {
 
 impl Failed {
     /// Whether `fallback` is configured to take over after this kind of failure.
-    pub(in crate::request) fn leads_to(self, fallback: &Fallback) -> bool {
+    pub(crate) fn leads_to(self, fallback: &Fallback) -> bool {
         match self {
             Self::Status(status) => fallback.follows(status),
             Self::Write(status) => fallback.follows_write(status),
@@ -87,7 +85,7 @@ impl Failed {
 /// the destination is a fallback, `live` is replaced by the fallback's variant of the route, and
 /// `caller` becomes a refusal if the request fails the checks of that variant.
 #[inline(always)]
-pub(in crate::request) fn first<'a>(
+pub(crate) fn first<'a>(
     live: &mut &'a LiveRoute,
     checked: &mut CheckedRequest<'_>,
     caller: &mut Identification,
@@ -161,7 +159,7 @@ fn among_several<'a>(
 /// Chooses again for a request that was to go to `present`, or that has failed there. With
 /// `has_to_leave`, the request counts as failed at `present` even if that service looks healthy.
 /// `None` if the request stays at `present`.
-pub(in crate::request) fn next<'a>(
+pub(crate) fn next<'a>(
     present: Chosen<'a>,
     failed: Failed,
     has_to_leave: bool,
@@ -191,7 +189,7 @@ pub(in crate::request) fn next<'a>(
 }
 
 /// Finds a service among those of a route and its fallbacks.
-pub(in crate::request) fn destination_of<'a>(
+pub(crate) fn destination_of<'a>(
     live: &'a LiveRoute,
     service: &Arc<LiveService>,
 ) -> Option<Chosen<'a>> {
@@ -203,17 +201,17 @@ pub(in crate::request) fn destination_of<'a>(
 /// Whether load shedding and the checks of the body wait until the request is sent. They do at a
 /// fallback that has a further fallback, because a refusal at that point can still lead to the next
 /// one.
-pub(in crate::request) fn defers_checks(live: &LiveRoute) -> bool {
+pub(crate) fn defers_checks(live: &LiveRoute) -> bool {
     live.is_fallback && live.fallback.is_some()
 }
 
 /// gRPC calls and upgrades get no fallback, because their body may never end.
-pub(in crate::request) fn may_fail_over(checked: &CheckedRequest<'_>, parts: &Parts) -> bool {
+pub(crate) fn may_fail_over(checked: &CheckedRequest<'_>, parts: &Parts) -> bool {
     checked.head.upgrade.is_none() && !is_grpc(parts.version, &parts.method, &parts.headers)
 }
 
 /// Repeats the checks whose result depends on the method and the path that the service gets.
-pub(in crate::request) fn recheck_for_fallback(
+pub(crate) fn recheck_for_fallback(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'_>,
     identity: Option<&Identity>,

@@ -9,26 +9,24 @@
 //! Expressions that read lookups are evaluated once those have returned.
 
 use super::identify::Identification;
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        features::conditions::{ConditionHooks, ExpressionUse, Request},
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest,
-            head::{CheckedRequest, Evaluated},
-        },
+use crate::request::{
+    features::conditions::{ConditionHooks, ExpressionUse, Request},
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest,
+        head::{CheckedRequest, Evaluated},
     },
 };
 use config::{Expression, LimitName};
 use http::request::Parts;
+use live::snapshot::LiveRoute;
 use std::sync::Arc;
 
 /// Evaluates the CEL expressions of a route. A caller that fails a `require` condition is treated
 /// like one that lacks a scope: its request is still charged to the limits that do not count by
 /// client, and to no others.
 #[inline(always)]
-pub(in crate::request) fn evaluate(
+pub(crate) fn evaluate(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'_>,
     caller: &mut Identification,
@@ -83,7 +81,7 @@ fn evaluate_all(
 }
 
 /// Evaluates the conditions and values that read the route's lookups.
-pub(in crate::request) fn evaluate_after_lookups(
+pub(crate) fn evaluate_after_lookups(
     admitted: &mut AdmittedRequest<'_>,
     parts: &Parts,
     hooks: &mut impl ConditionHooks,

@@ -8,28 +8,14 @@ use super::{
     sampling::{self, RoutedRequest},
     slots::SlotVerdict,
 };
-use crate::request::state::context::report::IgnoredForwarding;
-use crate::{
-    live::{
-        auth::{HeaderEdit, LoginAttempt},
-        bans::{BanCaller, FoundBan},
-        snapshot::{LiveProvider, LiveRoute},
-    },
-    outbound::upstream_credentials::SubjectToken,
-    protocol::incoming_body::IncomingBody,
-    request::{
-        features::bodies,
-        rejection::{CredentialRefusal, Rejection},
-        state::{
-            caller_tokens::CallerTokens,
-            context::RequestContext,
-            head::{CheckedRequest, KeyInputs},
-            limit_result::LimitResult,
-        },
-    },
-    telemetry::{
-        hints::Hint, metrics::BAN_REFUSALS, outcomes::OutcomeCounter, request_id::RequestId,
-        request_sample::SampleSlot, rule_notes::RefusingProvider,
+use crate::request::{
+    features::bodies,
+    rejection::{CredentialRefusal, Rejection},
+    state::{
+        caller_tokens::CallerTokens,
+        context::{RequestContext, report::IgnoredForwarding},
+        head::{CheckedRequest, KeyInputs},
+        limit_result::LimitResult,
     },
 };
 use actors::{
@@ -45,7 +31,18 @@ use api::outcomes::SubjectKind;
 use bytes::Bytes;
 use config::{AuthRule, Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, header, request::Parts};
+use live::{
+    auth::{HeaderEdit, LoginAttempt},
+    bans::{BanCaller, FoundBan},
+    snapshot::{LiveProvider, LiveRoute},
+};
+use outbound::upstream_credentials::SubjectToken;
+use protocol::incoming_body::IncomingBody;
 use std::{borrow::Cow, sync::Arc, time::Duration};
+use telemetry::{
+    hints::Hint, metrics::BAN_REFUSALS, outcomes::OutcomeCounter, request_id::RequestId,
+    request_sample::SampleSlot, rule_notes::RefusingProvider,
+};
 
 impl AdmitHooks for RequestContext {}
 

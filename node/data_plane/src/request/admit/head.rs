@@ -2,20 +2,18 @@
 //! path.
 
 use super::{hooks::RoutingHooks, transparency};
-use crate::{
-    live::snapshot::Snapshot,
-    protocol::{caller_address::RequestOrigin, head_checks, request_target},
-    request::{
-        rejection::Rejection,
-        state::head::{Arrival, CheckedRequest},
-    },
+use crate::request::{
+    rejection::Rejection,
+    state::head::{Arrival, CheckedRequest},
 };
 use http::{HeaderName, Method, request::Parts};
+use live::snapshot::Snapshot;
+use protocol::{caller_address::RequestOrigin, head_checks, request_target};
 
 /// Checks the head of a request, and removes the headers that only shoal or a trusted proxy may
 /// set.
 #[inline(always)]
-pub(in crate::request) fn check<'a>(
+pub(crate) fn check<'a>(
     parts: &mut Parts,
     arrival: &Arrival<'a, '_>,
     hooks: &mut impl RoutingHooks,

@@ -7,25 +7,13 @@ use super::{
     sampling::RoutedRequest,
     slots::SlotVerdict,
 };
-use crate::{
-    live::{
-        auth::{HeaderEdit, LoginAttempt},
-        bans::{BanCaller, FoundBan},
-        snapshot::{LiveProvider, LiveRoute},
-    },
-    protocol::incoming_body::IncomingBody,
-    request::{
-        features::{conditions::ConditionHooks, overload::OverloadHooks},
-        rejection::{CredentialRefusal, Rejection},
-        state::{
-            facts::{ChoiceHooks, RequestFacts},
-            head::{CheckedRequest, KeyInputs},
-            limit_result::LimitResult,
-        },
-    },
-    telemetry::{
-        hints::Hint,
-        request_sample::{ProviderAnswer, SampleSlot},
+use crate::request::{
+    features::{conditions::ConditionHooks, overload::OverloadHooks},
+    rejection::{CredentialRefusal, Rejection},
+    state::{
+        facts::{ChoiceHooks, RequestFacts},
+        head::{CheckedRequest, KeyInputs},
+        limit_result::LimitResult,
     },
 };
 use actors::{
@@ -40,7 +28,17 @@ use actors::{
 use bytes::Bytes;
 use config::{Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, request::Parts};
+use live::{
+    auth::{HeaderEdit, LoginAttempt},
+    bans::{BanCaller, FoundBan},
+    snapshot::{LiveProvider, LiveRoute},
+};
+use protocol::incoming_body::IncomingBody;
 use std::{borrow::Cow, sync::Arc, time::Duration};
+use telemetry::{
+    hints::Hint,
+    request_sample::{ProviderAnswer, SampleSlot},
+};
 
 /// All hooks that the admission stage needs. Each step asks only for those that it uses.
 pub trait AdmitHooks:

@@ -13,8 +13,8 @@ mod refusal;
 mod signed_body;
 mod tally;
 
-pub(in crate::request) use credentials::check_served_method;
-pub(in crate::request) use recorded::answers_of_all_providers;
+pub(crate) use credentials::check_served_method;
+pub(crate) use recorded::answers_of_all_providers;
 
 use self::{
     credentials::{ShownRequest, apply_edits, query_without_credentials},
@@ -26,17 +26,10 @@ use super::{
     hooks::{AuthHooks, BanHooks, BodyHooks, LimitHooks},
     limits,
 };
-use crate::{
-    live::{
-        auth::{HeaderEdit, LoginAttempt},
-        snapshot::{LiveProvider, LiveRoute},
-    },
-    protocol::incoming_body::IncomingBody,
-    request::{
-        features::login::ShownSession,
-        rejection::{CredentialRefusal, Rejection},
-        state::head::CheckedRequest,
-    },
+use crate::request::{
+    features::login::ShownSession,
+    rejection::{CredentialRefusal, Rejection},
+    state::head::CheckedRequest,
 };
 use actors::credentials::{
     api_keys::{KeyRefusal, contains_api_key},
@@ -47,6 +40,11 @@ use actors::credentials::{
 };
 use config::{AccessRules, AuthRule};
 use http::request::Parts;
+use live::{
+    auth::{HeaderEdit, LoginAttempt},
+    snapshot::{LiveProvider, LiveRoute},
+};
+use protocol::incoming_body::IncomingBody;
 use std::sync::Arc;
 
 /// The result of a provider that accepts a caller, in metrics and explanations.
@@ -66,13 +64,13 @@ pub(crate) enum Identification {
 }
 
 impl Identification {
-    pub(in crate::request) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         matches!(self, Self::Pending(_))
     }
 
     /// Whether the providers that are still waiting only have to confirm a credential that has been
     /// valid: a session, or an opaque token.
-    pub(in crate::request) fn awaits_only_renewals(&self) -> bool {
+    pub(crate) fn awaits_only_renewals(&self) -> bool {
         let Self::Pending(pending) = self else {
             return false;
         };
@@ -82,11 +80,11 @@ impl Identification {
             .all(|(_, reason)| matches!(reason, WaitReason::Session(_) | WaitReason::KnownToken))
     }
 
-    pub(in crate::request) fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         matches!(self, Self::Decided(Err(_)))
     }
 
-    pub(in crate::request) fn identity(&self) -> Option<&Identity> {
+    pub(crate) fn identity(&self) -> Option<&Identity> {
         if let Self::Decided(Ok(identity)) = self {
             identity.as_deref()
         } else {
@@ -94,7 +92,7 @@ impl Identification {
         }
     }
 
-    pub(in crate::request) fn into_result(self) -> Result<Option<Arc<Identity>>, Rejection> {
+    pub(crate) fn into_result(self) -> Result<Option<Arc<Identity>>, Rejection> {
         match self {
             Self::Decided(identified) => identified,
             Self::Pending(_) => unreachable!("providers that have to wait were asked"),
@@ -176,7 +174,7 @@ impl<'a> Inquiry<'a> {
 /// Identifies the caller as far as possible without waiting. If that decides it, the headers that
 /// the authentication providers pass to the endpoint are written into `parts`.
 #[inline(always)]
-pub(in crate::request) fn from_memory(
+pub(crate) fn from_memory(
     live: &LiveRoute,
     parts: &mut Parts,
     checked: &CheckedRequest<'_>,
@@ -219,7 +217,7 @@ pub(super) fn is_exempt(access: &AccessRules, checked: &CheckedRequest<'_>) -> b
 
 /// Takes credentials out of the query, so that no endpoint gets them.
 #[inline]
-pub(in crate::request) fn remove_from_query(
+pub(crate) fn remove_from_query(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'_>,
     hooks: &impl AuthHooks,
@@ -247,7 +245,7 @@ fn is_api_key(value: &[u8], hooks: &impl AuthHooks) -> bool {
 
 /// Finishes authenticating a caller by waiting for an issuer's keys, a slow hash, the body or an
 /// external service. A caller that has already exceeded a limit is refused before any such work.
-pub(in crate::request) async fn by_waiting(
+pub(crate) async fn by_waiting(
     caller: &mut Identification,
     live_route: &LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -274,7 +272,7 @@ pub(in crate::request) async fn by_waiting(
 
 /// Authenticates a caller with any one of these providers, for a path that the listener serves
 /// itself rather than through a route.
-pub(in crate::request) fn identify_by_any(
+pub(crate) fn identify_by_any(
     providers: &[Arc<LiveProvider>],
     parts: &Parts,
     checked: &CheckedRequest<'_>,

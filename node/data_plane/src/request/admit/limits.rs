@@ -8,16 +8,13 @@ use super::{
     hooks::LimitHooks,
     identify::{Identification, MatchedRequest},
 };
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        features::conditions,
-        rejection::Rejection,
-        state::{
-            facts::RequestFacts,
-            head::{CheckedRequest, KeyInputs},
-            limit_result::LimitResult,
-        },
+use crate::request::{
+    features::conditions,
+    rejection::Rejection,
+    state::{
+        facts::RequestFacts,
+        head::{CheckedRequest, KeyInputs},
+        limit_result::LimitResult,
     },
 };
 use actors::{
@@ -26,6 +23,7 @@ use actors::{
 };
 use config::{MissingKeyPolicy, NetworkRules};
 use http::request::Parts;
+use live::snapshot::LiveRoute;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 
@@ -44,7 +42,7 @@ pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(
 /// of them. A request without a valid credential is still charged to the limits that do not count
 /// by client or key, so guessing keys is limited, too.
 #[inline(always)]
-pub(in crate::request) fn take<'a>(
+pub(crate) fn take<'a>(
     live: &'a LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,
@@ -65,7 +63,7 @@ pub(in crate::request) fn take<'a>(
 
 /// Refuses a request whose caller is not known yet, if it is beyond a limit already. Charges no
 /// limit.
-pub(in crate::request) fn peek(
+pub(crate) fn peek(
     request: MatchedRequest<'_>,
     parts: &Parts,
     hooks: &mut (impl RequestFacts + LimitHooks),
@@ -111,7 +109,7 @@ fn peek_limits(
 
 /// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide
 /// locally.
-pub(in crate::request) async fn take_remotely(
+pub(crate) async fn take_remotely(
     limits: &mut LimitResult<'_>,
     checked: &CheckedRequest<'_>,
     identity: Option<&Identity>,

@@ -2,30 +2,28 @@
 //! recognises the login's own pages, and sends a refused browser to its issuer.
 
 use super::{bans, head::path_and_query, hooks::BanHooks};
-use crate::{
-    live::snapshot::{LiveLogins, LiveRoute, UsedLogin},
-    request::{
-        features::login::{is_navigation, serves},
-        rejection::Rejection,
-        state::{
-            early_answer::EarlyAnswer,
-            facts::RequestFacts,
-            head::{Arrival, CheckedRequest},
-            login_visit::{LoginCookies, LoginPath, LoginVisit, Site},
-        },
-        values::credentials::is_of_trusted_page,
+use crate::request::{
+    features::login::{is_navigation, serves},
+    rejection::Rejection,
+    state::{
+        early_answer::EarlyAnswer,
+        facts::RequestFacts,
+        head::{Arrival, CheckedRequest},
+        login_visit::{LoginCookies, LoginPath, LoginVisit, Site},
     },
+    values::credentials::is_of_trusted_page,
 };
 use actors::credentials::session::SessionSeal;
 use config::unix_seconds;
 use http::{Method, request::Parts};
+use live::snapshot::{LiveLogins, LiveRoute, UsedLogin};
 use std::{cmp::Reverse, sync::Arc};
 
 /// Removes shoal's login session cookies if the configuration has no login. Browsers still send
 /// those issued under an earlier configuration, which a rollback would make valid again. The
 /// session cookies of another gateway behind this one are passed on.
 #[inline(never)]
-pub(in crate::request) fn remove_former_sessions(parts: &mut Parts, hooks: &impl RequestFacts) {
+pub(crate) fn remove_former_sessions(parts: &mut Parts, hooks: &impl RequestFacts) {
     let has_own_session = LoginCookies::has_session(&parts.headers, |sealed| {
         hooks
             .keys()
@@ -39,7 +37,7 @@ pub(in crate::request) fn remove_former_sessions(parts: &mut Parts, hooks: &impl
 /// Takes the login cookies out of the head, and ends the request early if it is for a page of a
 /// login.
 #[cold]
-pub(in crate::request) fn begin<'a>(
+pub(crate) fn begin<'a>(
     logins: &LiveLogins,
     checked: &mut CheckedRequest<'a>,
     parts: &mut Parts,
@@ -102,7 +100,7 @@ fn logins_serving(
 /// Answers a request that a route refuses: a browser's navigation without a session starts a login,
 /// and others get the rejection.
 #[cold]
-pub(in crate::request) fn refuse<'a>(
+pub(crate) fn refuse<'a>(
     why: Rejection,
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,

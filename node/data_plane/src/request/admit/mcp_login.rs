@@ -2,16 +2,14 @@
 //! 9728), and the `WWW-Authenticate` challenge that links to it.
 
 use super::{head::asked_host, limits};
-use crate::{
-    live::snapshot::{LiveRoute, Snapshot},
-    request::{rejection::Rejection, state::head::CheckedRequest},
-};
+use crate::request::{rejection::Rejection, state::head::CheckedRequest};
 use actors::credentials::identity::AccessDenial;
 use config::{
     AuthMethod, EntraCloud, ListenerConfig, Route, RoutingRequest, TokenIssuer, TokenKeySource,
     TokenPolicy,
 };
 use http::{HeaderValue, Method, request::Parts};
+use live::snapshot::{LiveRoute, Snapshot};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -28,7 +26,7 @@ enum Issuer {
 /// Returns the resource metadata that a request asks for. `None` if its path is not that of a route
 /// with `mcp` whose tokens have a known issuer.
 #[cold]
-pub(in crate::request) fn metadata(
+pub(crate) fn metadata(
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     listener: &ListenerConfig,
@@ -104,7 +102,7 @@ fn described_route<'s>(
 /// challenge for a refused MCP client. `routes` are the route and its variant for the called tool.
 /// The scopes of both are named, because a client asks for a token with exactly the named scopes.
 #[cold]
-pub(in crate::request) fn with_challenge(
+pub(crate) fn with_challenge(
     mut why: Rejection,
     routes: [&LiveRoute; 2],
     checked: &CheckedRequest<'_>,

@@ -8,38 +8,37 @@ use super::{
     identify::{self, Identification, MatchedRequest},
     limits, sent_path,
 };
-use crate::{
-    bodies::{
-        model_paths,
-        operation_name::{self, UnclearBody},
+use crate::request::{
+    features::{
+        conditions, cors, mcp,
+        operation_list::{self, ShownOperations},
     },
-    live::snapshot::LiveRoute,
-    protocol::{incoming_body::IncomingBody, request_target::unescape, transcoding::ConnectForm},
-    request::{
-        features::{
-            conditions, cors, mcp,
-            operation_list::{self, ShownOperations},
-        },
-        rejection::{McpRequestId, OperationRefusal, Rejection, ValueRefusal},
-        state::{
-            facts::RequestFacts,
-            head::{Arrival, CheckedRequest},
-        },
-        values::{
-            as_served::FieldNames,
-            caller_values::{self, PathOwner},
-            transform,
-        },
+    rejection::{McpRequestId, OperationRefusal, Rejection, ValueRefusal},
+    state::{
+        facts::RequestFacts,
+        head::{Arrival, CheckedRequest},
+    },
+    values::{
+        as_served::FieldNames,
+        caller_values::{self, PathOwner},
+        transform,
     },
 };
 use actors::credentials::identity::{AccessDenial, Identity};
+use bodies::{
+    model_paths,
+    operation_name::{self, UnclearBody},
+};
 use bytes::Bytes;
 use config::{
     BodyOperations, LimitMode, OTHER_OPERATIONS, OperationSelector, PathRewrite, PathSegment,
     PathTemplatePart, ValueTemplatePart,
 };
 use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
+use live::snapshot::LiveRoute;
+use protocol::{incoming_body::IncomingBody, request_target::unescape};
 use std::sync::Arc;
+use transcoding::ConnectForm;
 
 /// Headers from which some frameworks take the method. A browser sends none of them in a preflight.
 const METHOD_OVERRIDES: [&str; 3] = [
@@ -50,7 +49,7 @@ const METHOD_OVERRIDES: [&str; 3] = [
 
 /// Replaces `live` by the route's variant for the API operation or MCP tool of the request. If the
 /// operation refuses the caller, the request goes on as if the route had refused it.
-pub(in crate::request) async fn choose<'a>(
+pub(crate) async fn choose<'a>(
     live: &mut &'a LiveRoute,
     caller: &mut Identification,
     checked: &mut CheckedRequest<'_>,

@@ -3,24 +3,22 @@
 //! because a cache hit puts no load on the service. A queue runs the check before each delivery.
 
 use super::{choice, identify::Identification};
-use crate::{
-    live::snapshot::{LiveDestination, LiveRoute},
-    request::{
-        features::{
-            cache,
-            overload::{OverloadHooks, decide},
-            queueing,
-        },
-        rejection::Rejection,
-        state::head::{CheckedRequest, KeyInputs},
+use crate::request::{
+    features::{
+        cache,
+        overload::{OverloadHooks, decide},
+        queueing,
     },
+    rejection::Rejection,
+    state::head::{CheckedRequest, KeyInputs},
 };
 use http::request::Parts;
+use live::snapshot::{LiveDestination, LiveRoute};
 
 /// Refuses a request if its service is overloaded. `chosen` is `None` if the route does not
 /// forward.
 #[inline(always)]
-pub(in crate::request) fn check(
+pub(crate) fn check(
     chosen: Option<&LiveDestination>,
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -47,7 +45,7 @@ pub(in crate::request) fn check(
 }
 
 /// Sheds a request that has failed over to this service.
-pub(in crate::request) fn check_fallback(
+pub(crate) fn check_fallback(
     to: &LiveDestination,
     request: &KeyInputs<'_>,
     hooks: &mut impl OverloadHooks,

@@ -2,21 +2,19 @@
 //! refused.
 
 use super::identify::Identification;
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        features::overload::{OverloadHooks, importance},
-        rejection::Rejection,
-        state::head::CheckedRequest,
-    },
+use crate::request::{
+    features::overload::{OverloadHooks, importance},
+    rejection::Rejection,
+    state::head::CheckedRequest,
 };
 use http::request::Parts;
+use live::snapshot::LiveRoute;
 
 /// Refuses a request if the node is overloaded. This comes after the authentication that needs no
 /// waiting, because the caller's plan may decide, and before anything waits or is charged to a
 /// limit.
 #[inline]
-pub(in crate::request) fn check(
+pub(crate) fn check(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,

@@ -6,16 +6,10 @@
 //! Limits have counted it already.
 
 use super::{bans, limits::check_network};
-use crate::{
-    live::{
-        auth::IntrospectionRefusal,
-        snapshot::{LiveProvider, LiveRoute, Snapshot},
-    },
-    request::{
-        features::conditions::KnownCaller,
-        rejection::{CredentialRefusal, Rejection},
-        state::open_access::OpenAccess,
-    },
+use crate::request::{
+    features::conditions::KnownCaller,
+    rejection::{CredentialRefusal, Rejection},
+    state::open_access::OpenAccess,
 };
 use actors::credentials::{
     api_keys::KeyRefusal,
@@ -23,12 +17,16 @@ use actors::credentials::{
     identity::{AccessDenial, Credential, Identity},
 };
 use config::{AuthProvider, AuthRule, LimitMode, ProviderName, Route, TokenKeySource};
+use live::{
+    auth::IntrospectionRefusal,
+    snapshot::{LiveProvider, LiveRoute, Snapshot},
+};
 use std::sync::Arc;
 
 impl OpenAccess {
     /// Replaces the identities of opaque tokens by what their issuers say now. Returns `false` if one
     /// has revoked its token. A caller keeps its identity while an issuer does not answer.
-    pub(in crate::request) async fn ask_issuers(&mut self) -> bool {
+    pub(crate) async fn ask_issuers(&mut self) -> bool {
         let environment = &self.connection.environment;
         let (records, outbound) = (&*environment.keys, &environment.pages.outbound);
         let snapshot = environment.snapshot.load_full();
@@ -68,7 +66,7 @@ impl OpenAccess {
     }
 
     /// Refuses a caller that would no longer be admitted.
-    pub(in crate::request) fn check(&self) -> Result<(), Rejection> {
+    pub(crate) fn check(&self) -> Result<(), Rejection> {
         let environment = &self.connection.environment;
         if let Some(session) = &self.connection.tls {
             let wall = environment.world.wall_time();

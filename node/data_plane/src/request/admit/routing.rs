@@ -8,24 +8,22 @@ use super::{
     sampling::RoutedRequest,
     tunnel,
 };
-use crate::{
-    live::snapshot::{LiveAction, LiveRoute},
-    protocol::request_target::{self, NormalPath},
-    request::{
-        features::{cors, redirect},
-        rejection::{PathRefusal, Rejection},
-        state::{
-            early_answer::EarlyAnswer,
-            facts::RequestFacts,
-            head::{Arrival, CheckedRequest},
-        },
-        values::{as_served::check_spelling, caller_values::PathOwner, transform},
+use crate::request::{
+    features::{cors, redirect},
+    rejection::{PathRefusal, Rejection},
+    state::{
+        early_answer::EarlyAnswer,
+        facts::RequestFacts,
+        head::{Arrival, CheckedRequest},
     },
-    telemetry::request_sample::SampleSlot,
+    values::{as_served::check_spelling, caller_values::PathOwner, transform},
 };
 use config::{LimitMode, Route, RouteDocument, RouteOperations, RoutingRequest, RoutingTable};
 use http::{Method, request::Parts};
+use live::snapshot::{LiveAction, LiveRoute};
+use protocol::request_target::{self, NormalPath};
 use std::{borrow::Cow, sync::Arc};
+use telemetry::request_sample::SampleSlot;
 
 /// Keeps the route of a request alive, so that decisions which borrow from it outlive the
 /// configuration snapshot.
@@ -34,7 +32,7 @@ pub(crate) type KeptRoute = Option<Arc<LiveRoute>>;
 /// Finds the route of a request. Ends the request early if it is a CORS preflight, or has to come
 /// by https.
 #[inline(always)]
-pub(in crate::request) fn find_route<'a>(
+pub(crate) fn find_route<'a>(
     checked: &mut CheckedRequest<'a>,
     parts: &mut Parts,
     arrival: &Arrival<'a, '_>,
@@ -185,7 +183,7 @@ fn answer_without_route<'a>(
 
 /// Returns the route that [`find_route`] would find for a request, assuming that it does not answer
 /// the request early.
-pub(in crate::request) fn find_again<'t>(
+pub(crate) fn find_again<'t>(
     table: &'t RoutingTable,
     routing: &RoutingRequest<'_>,
     parts: &Parts,
@@ -208,7 +206,7 @@ pub(in crate::request) fn find_again<'t>(
 /// Returns the variant of the route for the requested API version, or the route itself if it has no
 /// versions.
 #[inline(always)]
-pub(in crate::request) fn choose_version<'a>(
+pub(crate) fn choose_version<'a>(
     live: &'a Arc<LiveRoute>,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -236,7 +234,7 @@ pub(in crate::request) fn choose_version<'a>(
 /// Returns the variant of the route for the requested OpenAPI operation, or the route itself if it
 /// has no OpenAPI document.
 #[inline(always)]
-pub(in crate::request) fn choose_operation<'a>(
+pub(crate) fn choose_operation<'a>(
     live: &'a LiveRoute,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -263,7 +261,7 @@ pub(in crate::request) fn choose_operation<'a>(
 /// Returns the position of the request's OpenAPI operation among those of the route. `None` if the
 /// request matches none and passes anyway: in shadow mode, or as the CORS preflight for an
 /// operation.
-pub(in crate::request) fn find_operation(
+pub(crate) fn find_operation(
     operations: &RouteOperations,
     route: &Route,
     path: &NormalPath<'_>,
@@ -394,7 +392,7 @@ pub(super) fn operation_index(
 /// Refuses a request that goes in a loop, spells its path in a way that the route does not allow,
 /// or comes from the wrong network. Restores repeated slashes in the path if the route keeps them.
 #[inline(always)]
-pub(in crate::request) fn check_route<'a>(
+pub(crate) fn check_route<'a>(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'a>,
     parts: &Parts,

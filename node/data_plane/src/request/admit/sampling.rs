@@ -7,31 +7,29 @@
 //! only the structure.
 
 use super::identify;
-use crate::{
-    bodies::{content_head::ContentHead, shape},
-    protocol::{
-        caller_address::{
-            ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO,
-        },
-        request_target::{query_values, unescape},
-    },
-    request::state::{
-        context::RequestContext,
-        head::{Arrival, CheckedRequest},
-        sampled::Sampled,
-    },
-    telemetry::request_sample::{
-        HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest,
-    },
+use crate::request::state::{
+    context::RequestContext,
+    head::{Arrival, CheckedRequest},
+    sampled::Sampled,
 };
 use actors::credentials::api_keys::contains_api_key;
+use bodies::{content_head::ContentHead, shape};
 use config::{
     AuthMethod, GatewayConfig, MismatchObserver, Route, RouteMismatch, RoutingRequest,
     RoutingTable, ValueMatch,
 };
 use http::{HeaderMap, HeaderName, Uri, header, request::Parts};
+use protocol::{
+    caller_address::{
+        ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO,
+    },
+    request_target::{query_values, unescape},
+};
 use smallvec::SmallVec;
 use std::sync::{Arc, OnceLock};
+use telemetry::request_sample::{
+    HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest,
+};
 
 /// The longest header value that the request sample keeps, in bytes.
 const VALUE_MAX: usize = 1_024;
@@ -47,17 +45,17 @@ const NOT_MET: bool = false;
 /// A request after routing, with its route if one has matched.
 #[derive(Clone, Copy)]
 pub struct RoutedRequest<'a> {
-    pub(in crate::request) route: Option<&'a Route>,
-    pub(in crate::request) checked: &'a CheckedRequest<'a>,
-    pub(in crate::request) parts: &'a Parts,
-    pub(in crate::request) arrival: &'a Arrival<'a, 'a>,
+    pub(crate) route: Option<&'a Route>,
+    pub(crate) checked: &'a CheckedRequest<'a>,
+    pub(crate) parts: &'a Parts,
+    pub(crate) arrival: &'a Arrival<'a, 'a>,
 }
 
 /// Adds a request that was chosen at random to the node's sample of recent traffic. `weight` is the
 /// number of requests that it stands for.
 #[cold]
 #[inline(never)]
-pub(in crate::request) fn keep(
+pub(crate) fn keep(
     context: &mut RequestContext,
     slot: SampleSlot,
     weight: u32,

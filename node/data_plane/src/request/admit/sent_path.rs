@@ -10,19 +10,17 @@ use super::{
     api_version::{self, VersionRequest},
     routing,
 };
-use crate::{
-    live::snapshot::LiveRoute,
-    protocol::request_target::{self, NormalPath, PathReadings, RawTarget, StableStart},
-    request::{
-        rejection::{PathRefusal, Rejection},
-        state::head::{Arrival, CheckedRequest, SentPath},
-        values::{as_served, caller_values::PathOwner, transform},
-    },
+use crate::request::{
+    rejection::{PathRefusal, Rejection},
+    state::head::{Arrival, CheckedRequest, SentPath},
+    values::{as_served, caller_values::PathOwner, transform},
 };
 use config::{
     KeyPart, LimitMode, PathRewrite, Route, RouteAction, RouteDocument, RoutingRequest, percent,
 };
 use http::request::Parts;
+use live::snapshot::LiveRoute;
+use protocol::request_target::{self, NormalPath, PathReadings, RawTarget, StableStart};
 use std::borrow::Cow;
 
 /// The most bytes that operators are shown of one interpretation of an ambiguous path.
@@ -32,7 +30,7 @@ const SHOWN_MAX: usize = 200;
 /// gets the path as it was sent rather than normalised. `live` is the route's variant for the
 /// request's API version and operation.
 #[inline(always)]
-pub(in crate::request) fn check(
+pub(crate) fn check(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'_>,
     parts: &Parts,

@@ -2,18 +2,16 @@
 //! response or its tunnel has ended.
 
 use super::{hooks::LimitHooks, identify::Identification};
-use crate::{
-    live::snapshot::{LiveLimit, LiveRoute},
-    request::{
-        rejection::{LimitRejection, Rejection},
-        state::{
-            attempts::held_slots::{HeldSlot, HeldSlots},
-            head::{CheckedRequest, KeyInputs},
-        },
+use crate::request::{
+    rejection::{LimitRejection, Rejection},
+    state::{
+        attempts::held_slots::{HeldSlot, HeldSlots},
+        head::{CheckedRequest, KeyInputs},
     },
 };
 use actors::limiter::{LimitCheck, Slot};
 use http::request::Parts;
+use live::snapshot::{LiveLimit, LiveRoute};
 use smallvec::SmallVec;
 use std::time::Duration;
 
@@ -33,7 +31,7 @@ pub enum SlotVerdict {
 /// so that a request refused here is not charged to them. A caller that is refused anyway takes no
 /// slot.
 #[inline]
-pub(in crate::request) fn take(
+pub(crate) fn take(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     caller: &Identification,

@@ -6,29 +6,27 @@
 //! request. The steps in between do not see those parts. `sent_path.rs` does the same for the path.
 
 use super::hooks::RoutingHooks;
-use crate::{
-    live::snapshot::{LiveRoute, TransparentRoutes},
-    protocol::{
-        head_checks::{self, CheckedHead, RequestHeadError, Upgrade},
-        request_target::{self, NormalPath, TargetError},
-    },
-    request::{
-        features::cors,
-        rejection::Rejection,
-        state::{
-            early_answer::ListenerPath,
-            head::{Arrival, CheckedRequest, MaybeSetAside},
-            hints,
-        },
+use crate::request::{
+    features::cors,
+    rejection::Rejection,
+    state::{
+        early_answer::ListenerPath,
+        head::{Arrival, CheckedRequest, MaybeSetAside},
+        hints,
     },
 };
 use config::{RoutingRequest, UnderscoreRule};
 use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
+use live::snapshot::{LiveRoute, TransparentRoutes};
+use protocol::{
+    head_checks::{self, CheckedHead, RequestHeadError, Upgrade},
+    request_target::{self, NormalPath, TargetError},
+};
 
 /// Checks a request head again with the limits for `transparent` (pass-through) routes, after the
 /// listener's own limits have refused it.
 #[cold]
-pub(in crate::request) fn check_head(
+pub(crate) fn check_head(
     error: RequestHeadError,
     parts: &Parts,
     arrival: &Arrival<'_, '_>,
@@ -51,7 +49,7 @@ pub(in crate::request) fn check_head(
 /// Normalises a path leniently after strict normalisation has failed, so that a `transparent`
 /// (pass-through) route can still match it.
 #[cold]
-pub(in crate::request) fn read_path(
+pub(crate) fn read_path(
     error: TargetError,
     arrival: &Arrival<'_, '_>,
     aside: &mut MaybeSetAside,
@@ -70,7 +68,7 @@ pub(in crate::request) fn read_path(
 /// keeps them, only those are set aside that would be reserved for shoal when spelled with hyphens,
 /// such as `X_Forwarded_For`.
 #[cold]
-pub(in crate::request) fn take_underscored(
+pub(crate) fn take_underscored(
     headers: &mut HeaderMap,
     rule: UnderscoreRule,
     aside: &mut MaybeSetAside,
@@ -88,7 +86,7 @@ pub(in crate::request) fn take_underscored(
 /// `transparent` (pass-through) route. Built-in paths, logins and redirects then need not handle
 /// such requests.
 #[cold]
-pub(in crate::request) fn require_route(
+pub(crate) fn require_route(
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     arrival: &Arrival<'_, '_>,
@@ -130,7 +128,7 @@ pub(in crate::request) fn require_route(
 /// have set aside, or refuses the request. To be called as soon as the route is known, so that its
 /// rules see the request that its endpoint gets.
 #[inline(always)]
-pub(in crate::request) fn begin(
+pub(crate) fn begin(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'_>,
     parts: &mut Parts,

@@ -1,14 +1,12 @@
 //! Finds the tunnel of a connection, and keeps requests away from the names that tunnels take.
 
 use super::{hooks::RoutingHooks, limits, routing::KeptRoute};
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::Rejection,
-        state::head::{Arrival, CheckedRequest},
-    },
+use crate::request::{
+    rejection::Rejection,
+    state::head::{Arrival, CheckedRequest},
 };
 use http::{HeaderValue, Request, Version, header, request::Parts};
+use live::snapshot::LiveRoute;
 
 /// Returns the head of a request that stands for a connection in the steps of admission. It has
 /// only the server name, as its host.
@@ -27,7 +25,7 @@ pub fn tunnel_head(server_name: &str) -> Parts {
 }
 
 /// Finds the tunnel for a connection, and refuses a caller from the wrong network.
-pub(in crate::request) fn find<'a>(
+pub(crate) fn find<'a>(
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     arrival: &Arrival<'_, '_>,
@@ -67,7 +65,7 @@ pub(in crate::request) fn find<'a>(
 /// Refuses a request for a host whose connections go to a tunnel. Browsers send it on the
 /// connection of another name of the same certificate, and open a new one after 421.
 #[inline(never)]
-pub(in crate::request) fn refuse_request(
+pub(crate) fn refuse_request(
     checked: &CheckedRequest<'_>,
     arrival: &Arrival<'_, '_>,
 ) -> Result<(), Rejection> {

@@ -1,18 +1,16 @@
 //! Records a connection that fails before a request could be read, for `shoal status` and
 //! `shoal requests --listener`.
 
-use crate::{
-    live::listeners::LiveListener,
-    request::environment::RequestEnvironment,
-    telemetry::{
-        access_log::timestamp,
-        outcomes::{Outcome, Unserved},
-        recent_requests::RequestKind,
-    },
-};
+use crate::request::environment::RequestEnvironment;
 use api::outcomes::Reason;
 use api::{outcomes::SubjectKind, requests::RecentRequest};
+use live::listeners::LiveListener;
 use std::net::IpAddr;
+use telemetry::{
+    access_log::timestamp,
+    outcomes::{Outcome, Unserved},
+    recent_requests::RequestKind,
+};
 
 /// Counts the failure as a refusal of the listener, and lists it among the recent requests.
 #[cold]
@@ -33,7 +31,7 @@ pub(crate) fn count(
 
 /// Lists the failure among the recent requests, unless that list is turned off.
 #[cold]
-pub(in crate::request) fn remember(
+pub(crate) fn remember(
     environment: &RequestEnvironment,
     listener: &LiveListener,
     caller: IpAddr,

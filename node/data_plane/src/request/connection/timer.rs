@@ -7,12 +7,9 @@ mod waiting;
 pub(crate) use waiting::CallerWait;
 
 use super::open_streams::OpenStreams;
-use crate::{
-    protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength},
-    telemetry::metrics::ConnectionEnd,
-};
 use cluster::{World, lock};
 use config::ListenerBounds;
+use protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength};
 use std::{
     pin::{Pin, pin},
     sync::{
@@ -22,6 +19,7 @@ use std::{
     task::Context,
     time::{Duration, Instant},
 };
+use telemetry::metrics::ConnectionEnd;
 use tokio::{task::coop::unconstrained, time::Sleep};
 
 /// An HTTP/2 response may make no progress for this many times `write_stall` while others on its

@@ -12,40 +12,37 @@
 //! `attempt_number` counts the deliveries of a message, from 1. `endpoint_attempts` are the
 //! requests to the service's endpoints within one delivery.
 
-use super::log_line::LogFields;
-use super::moving::store_on_disk;
-use crate::{
-    bodies::memory::ReservedMemory,
-    live::snapshot::{LiveQueue, Snapshot},
-    protocol::field_values::retry_after,
-    queues::{Entry, Message, Outcome, Queue, RequestState},
-    request::{
-        act::enqueue::X_SHOAL_HAS_PAGE,
-        environment::RequestEnvironment,
-        features::{
-            cache::{self, X_SHOAL_PURGE},
-            queueing::X_SHOAL_MESSAGE_ID,
-        },
-        rejection::Rejection,
-        send::{forward::ForwardContext, later_span::LaterSpan, outgoing::OwnRequest},
-        state::{
-            attempts::Attempts,
-            pending_purge::{PendingPurge, WriteResponse},
-            prepared::Outgoing,
-            response_body::ResponseBody,
-            upstream_request::AttemptBody,
-        },
+use super::{log_line::LogFields, moving::store_on_disk};
+use crate::request::{
+    act::enqueue::X_SHOAL_HAS_PAGE,
+    environment::RequestEnvironment,
+    features::{
+        cache::{self, X_SHOAL_PURGE},
+        queueing::X_SHOAL_MESSAGE_ID,
     },
-    telemetry::{otlp::CallPurpose, request_id::RequestId},
+    rejection::Rejection,
+    send::{forward::ForwardContext, later_span::LaterSpan, outgoing::OwnRequest},
+    state::{
+        attempts::Attempts,
+        pending_purge::{PendingPurge, WriteResponse},
+        prepared::Outgoing,
+        response_body::ResponseBody,
+        upstream_request::AttemptBody,
+    },
 };
 use actors::{
     limiter::Slot,
     service::{EndpointVerdict, choice::Affinity},
 };
+use bodies::memory::ReservedMemory;
 use config::{ErrorCode, QueueDelivery, format_duration};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
+use live::snapshot::{LiveQueue, Snapshot};
+use protocol::field_values::retry_after;
+use queues::{Entry, Message, Outcome, Queue, RequestState};
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
+use telemetry::{otlp::CallPurpose, request_id::RequestId};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// How many bytes of the response to a queue delivery are read, so that its connection can be

@@ -5,21 +5,19 @@ use super::{
     RETRY_INTERVAL,
     attempt::{Admission, Delivery, EndedDelivery},
 };
-use crate::{
-    bodies::memory::ReservedMemory,
-    live::snapshot::{LiveLimit, LiveQueue},
-    queues::{
-        Chunk, DELIVERED_BYTES_MAX, DeliveryStatus, Outcome, Position, Progress, Queue, Schedule,
-    },
-    request::environment::RequestEnvironment,
-};
+use crate::request::environment::RequestEnvironment;
 use actors::{
     limiter::{LimitCheck, Slot},
     overload::Verdict,
 };
+use bodies::memory::ReservedMemory;
 use cluster::BoxFuture;
 use config::{Importance, LimitMode};
 use futures_util::future::OptionFuture;
+use live::snapshot::{LiveLimit, LiveQueue};
+use queues::{
+    Chunk, DELIVERED_BYTES_MAX, DeliveryStatus, Outcome, Position, Progress, Queue, Schedule,
+};
 use std::{
     io,
     sync::Arc,

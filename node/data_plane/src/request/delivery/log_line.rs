@@ -2,21 +2,19 @@
 //! does not count as usage, because the request that enqueued the message already did.
 
 use super::attempt::Delivery;
-use crate::{
-    protocol::caller_address::Scheme,
-    queues::Message,
-    request::state::attempts::Attempts,
-    telemetry::{
-        access_log::{AccessLogLine, LoggedDelivery, RequestRecord},
-        outcomes::Outcome,
-        recent_requests::{RequestKind, RequestOutcome},
-        request_id::X_REQUEST_ID,
-        traces::{SpanId, Trace},
-    },
-};
+use crate::request::state::attempts::Attempts;
 use config::ErrorCode;
 use http::{HeaderName, StatusCode, header};
+use protocol::caller_address::Scheme;
+use queues::Message;
 use std::{net::Ipv4Addr, time::Duration};
+use telemetry::{
+    access_log::{AccessLogLine, LoggedDelivery, RequestRecord},
+    outcomes::Outcome,
+    recent_requests::{RequestKind, RequestOutcome},
+    request_id::X_REQUEST_ID,
+    traces::{SpanId, Trace},
+};
 
 /// What the log line says about how an attempt has ended.
 pub(super) struct LogFields {

@@ -3,22 +3,20 @@
 //! The destination confirms each message before the source removes it, so a failure in between
 //! causes a duplicate delivery, never a loss.
 
-use crate::{
-    membership::member_api::QueueCommands,
-    outbound::redis::RedisQueue,
-    queues::{
-        BrokerMessage, JobCount, Message, MessageId, Position, Queue, QueueAction, QueueCommand,
-        QueueRefusal, QueueStatus,
-    },
-    request::{
-        act::enqueue::{self, NewMessage},
-        environment::RequestEnvironment,
-        rejection::Rejection,
-    },
+use crate::request::{
+    act::enqueue::{self, NewMessage},
+    environment::RequestEnvironment,
+    rejection::Rejection,
 };
 use api::queues::QueueOrderResult;
 use cluster::BoxFuture;
 use config::{QueueConfig, QueueStore};
+use membership::member_api::QueueCommands;
+use outbound::redis::RedisQueue;
+use queues::{
+    BrokerMessage, JobCount, Message, MessageId, Position, Queue, QueueAction, QueueCommand,
+    QueueRefusal, QueueStatus,
+};
 use serde_json::{Value, json};
 use std::{io, sync::Arc};
 

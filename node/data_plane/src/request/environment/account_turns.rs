@@ -13,7 +13,7 @@ use std::{
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 #[derive(Default)]
-pub(in crate::request) struct AccountTurns {
+pub(crate) struct AccountTurns {
     /// A lock for each account with a request in progress, by client name. The requests keep it
     /// alive.
     account_queues: std::sync::Mutex<HashMap<Arc<str>, Weak<Mutex<()>>>>,
@@ -23,7 +23,7 @@ pub(in crate::request) struct AccountTurns {
 
 impl AccountTurns {
     /// Waits for the account's turn, which lasts until the guards are dropped.
-    pub(in crate::request) async fn take(&self, client: &Arc<str>) -> [OwnedMutexGuard<()>; 2] {
+    pub(crate) async fn take(&self, client: &Arc<str>) -> [OwnedMutexGuard<()>; 2] {
         [
             self.queue_of(client).lock_owned().await,
             self.shared_queue.clone().lock_owned().await,

@@ -1,7 +1,7 @@
 //! The memory and threads that the requests of a node share for bodies and for mirrored copies.
 
 use super::upload_storage::UploadStorage;
-use crate::bodies::{cost::background::ChargedWork, memory::MemoryBudget};
+use bodies::{cost::background::ChargedWork, memory::MemoryBudget};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -19,7 +19,7 @@ pub struct BodyResources {
     /// charged twice.
     pub charged_work: Arc<ChargedWork>,
     /// The permits for the [`THREADS_MAX`] threads.
-    pub(in crate::request) threads: Arc<Semaphore>,
+    pub(crate) threads: Arc<Semaphore>,
 }
 
 impl Default for BodyResources {
@@ -38,7 +38,7 @@ impl Default for BodyResources {
 pub struct CopyResources {
     pub memory: MemoryBudget,
     /// The permit for the thread that compares large responses.
-    pub(in crate::request) thread: Semaphore,
+    pub(crate) thread: Semaphore,
 }
 
 impl Default for CopyResources {

@@ -2,21 +2,19 @@
 //! `/ratelimit/status`.
 
 use super::account_turns::AccountTurns;
-use crate::{
-    membership::{cluster_node::ClusterNode, limit_usage::LimitUsage},
-    outbound::Outbound,
-    records::{ReplicatedRecords, passwords::Logins},
-    telemetry::metrics::Metrics,
-    usage::Usage,
-};
 use actors::credentials::identity::Credential;
 use bytes::Bytes;
 use cluster::{World, lock};
+use membership::{cluster_node::ClusterNode, limit_usage::LimitUsage};
+use outbound::Outbound;
+use records::{ReplicatedRecords, passwords::Logins};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use telemetry::metrics::Metrics;
+use usage::Usage;
 
 /// How long the page `/ratelimit/status` is cached for one caller. Making it may ask other nodes.
 const STATUS_CACHED_FOR: Duration = Duration::from_secs(1);
@@ -31,15 +29,15 @@ const ASSERTIONS_MAX: usize = 100_000;
 /// What the listener's built-in paths, such as `/auth` and `/metrics`, need in addition to the
 /// request's context.
 pub struct ListenerPaths {
-    pub(in crate::request) token_service: Arc<TokenService>,
+    pub(crate) token_service: Arc<TokenService>,
     /// Sends requests to the issuers of logins.
-    pub(in crate::request) outbound: Arc<Outbound>,
-    pub(in crate::request) limit_usage: Arc<LimitUsage>,
-    pub(in crate::request) usage: Arc<Usage>,
-    pub(in crate::request) account_turns: AccountTurns,
-    pub(in crate::request) limit_status_cache: LimitStatusCache,
+    pub(crate) outbound: Arc<Outbound>,
+    pub(crate) limit_usage: Arc<LimitUsage>,
+    pub(crate) usage: Arc<Usage>,
+    pub(crate) account_turns: AccountTurns,
+    pub(crate) limit_status_cache: LimitStatusCache,
     /// Updates the metrics whose values are counted elsewhere. Blocks.
-    pub(in crate::request) refresh_metrics: Box<dyn Fn() + Send + Sync>,
+    pub(crate) refresh_metrics: Box<dyn Fn() + Send + Sync>,
 }
 
 impl ListenerPaths {
@@ -62,7 +60,7 @@ impl ListenerPaths {
     }
 
     /// The data that the cluster replicates to all nodes, such as clients, keys and revocations.
-    pub(in crate::request) fn records(&self) -> &ReplicatedRecords {
+    pub(crate) fn records(&self) -> &ReplicatedRecords {
         &self.token_service.records
     }
 }
@@ -76,10 +74,10 @@ type CachedResponses = HashMap<LimitStatusKey, (Instant, Bytes)>;
 
 /// A short-lived cache of the `/ratelimit/status` pages of callers.
 #[derive(Default)]
-pub(in crate::request) struct LimitStatusCache(Mutex<CachedResponses>);
+pub(crate) struct LimitStatusCache(Mutex<CachedResponses>);
 
 impl LimitStatusCache {
-    pub(in crate::request) fn get(&self, caller: &LimitStatusKey, now: Instant) -> Option<Bytes> {
+    pub(crate) fn get(&self, caller: &LimitStatusKey, now: Instant) -> Option<Bytes> {
         let cached = lock(&self.0);
         cached
             .get(caller)
@@ -87,7 +85,7 @@ impl LimitStatusCache {
             .map(|(_, page)| page.clone())
     }
 
-    pub(in crate::request) fn insert(&self, caller: LimitStatusKey, page: Bytes, now: Instant) {
+    pub(crate) fn insert(&self, caller: LimitStatusKey, page: Bytes, now: Instant) {
         let mut cached = lock(&self.0);
         if cached.len() >= STATUS_PAGES_MAX {
             cached.retain(|_, (cached_at, _)| {
@@ -115,12 +113,12 @@ pub struct TokenService {
 #[derive(Debug, Default)]
 pub struct UsedAssertions(Mutex<HashMap<u128, u64>>);
 
-pub(in crate::request) struct TooManyAssertions;
+pub(crate) struct TooManyAssertions;
 
 impl UsedAssertions {
     /// Remembers an OAuth client assertion as used, and returns whether it is new. `now` is in
     /// seconds since 1970.
-    pub(in crate::request) fn insert(
+    pub(crate) fn insert(
         &self,
         id: u128,
         expires: u64,

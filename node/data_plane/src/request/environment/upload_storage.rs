@@ -80,10 +80,10 @@ impl UploadStorage {
 }
 
 /// The file of one upload. Its bytes count against `upload_space` until it is dropped.
-pub(in crate::request) struct UploadFile {
+pub(crate) struct UploadFile {
     /// `None` only while it is dropped.
     file: Option<Arc<dyn DiskFile>>,
-    pub(in crate::request) length: u64,
+    pub(crate) length: u64,
     /// The node's `upload_space`, which all uploads share.
     space: ByteSize,
     storage: Arc<UploadStorage>,
@@ -94,7 +94,7 @@ impl UploadFile {
     /// Creates an empty file, and fails if the body's `declared` length does not fit at the moment.
     /// Space is reserved only as bytes arrive, so that a caller cannot hold any by declaring a
     /// length.
-    pub(in crate::request) async fn create(
+    pub(crate) async fn create(
         storage: Arc<UploadStorage>,
         world: Arc<dyn World>,
         node: &NodeConfig,
@@ -134,7 +134,7 @@ impl UploadFile {
         }
     }
 
-    pub(in crate::request) async fn append(&mut self, piece: Bytes) -> Result<(), StorageError> {
+    pub(crate) async fn append(&mut self, piece: Bytes) -> Result<(), StorageError> {
         let offset = self.length;
         let added = piece.len() as u64;
         if !self.storage.reserve(added, self.space) {
@@ -147,11 +147,7 @@ impl UploadFile {
             .map_err(StorageError::NotWritten)
     }
 
-    pub(in crate::request) async fn read(
-        self: Arc<Self>,
-        offset: u64,
-        length: usize,
-    ) -> io::Result<Vec<u8>> {
+    pub(crate) async fn read(self: Arc<Self>, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; length];
         self.with_file(move |file| file.read_at(offset, &mut piece).map(|()| piece))
             .await
@@ -184,7 +180,7 @@ impl Drop for UploadFile {
 }
 
 #[derive(Debug)]
-pub(in crate::request) enum StorageError {
+pub(crate) enum StorageError {
     TurnedOff,
     /// This body alone is larger than `upload_space`.
     TooLarge(ByteSize),
@@ -197,7 +193,7 @@ pub(in crate::request) enum StorageError {
 impl StorageError {
     /// Whether the error comes from the node's setup, which has no place for files, so that every
     /// upload meets it.
-    pub(in crate::request) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_lasting(&self) -> bool {
         use io::ErrorKind::{
             NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem, Unsupported,
         };

@@ -1,4 +1,4 @@
-//! Buffers the bodies of routes that validate or edit them, and passes them to `crate::bodies`.
+//! Buffers the bodies of routes that validate or edit them, and passes them to `bodies`.
 //! Other routes stream their bodies.
 //!
 //! A request is processed before the cache and gRPC transcoding, and a response after both.
@@ -15,41 +15,39 @@ mod response;
 mod threads;
 mod variables;
 
-pub(in crate::request) use buffering::{read_in_place, read_request, read_response};
+pub(crate) use buffering::{read_in_place, read_request, read_response};
 pub use explain::{BodyProspect, ForeseenChecks, predict_for_diff, predict_for_explain};
-pub(in crate::request) use own_response::own_response;
-pub(in crate::request) use response::{change_response, tag_suffix};
-pub(in crate::request) use threads::{run_on_thread, work_on};
+pub(crate) use own_response::own_response;
+pub(crate) use response::{change_response, tag_suffix};
+pub(crate) use threads::{run_on_thread, work_on};
 
 use self::{incoming::IncomingRequest, threads::run_body_work};
-use crate::{
-    bodies::{
-        content_head::{self, ContentHead},
-        entity_tags,
-        fault::BodyFault,
-        json_parts,
-        path_fields::PathField,
-        work::{BodyReading, BodyRules},
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest,
+        context::RequestContext,
+        prepared::{PreparedAction, PreparedForward},
+        upstream_request::{AttemptBody, UpstreamRequest},
     },
-    live::{
-        grpc_methods::GrpcMethods,
-        snapshot::{BodyResult, LiveBodies, LiveRoute},
-    },
-    protocol::transcoding::{GrpcCall, Transcoder},
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest,
-            context::RequestContext,
-            prepared::{PreparedAction, PreparedForward},
-            upstream_request::{AttemptBody, UpstreamRequest},
-        },
-        values::template_context::TemplateContext,
-    },
+    values::template_context::TemplateContext,
+};
+use bodies::{
+    content_head::{self, ContentHead},
+    entity_tags,
+    fault::BodyFault,
+    json_parts,
+    path_fields::PathField,
+    work::{BodyReading, BodyRules},
 };
 use bytes::Bytes;
 use http::{header, request::Parts, uri::PathAndQuery};
+use live::{
+    grpc_methods::GrpcMethods,
+    snapshot::{BodyResult, LiveBodies, LiveRoute},
+};
 use std::sync::Arc;
+use transcoding::{GrpcCall, Transcoder};
 
 /// What decides the gRPC call that a JSON request later becomes, if its service has `grpc`.
 struct Transcoding {
@@ -69,7 +67,7 @@ impl Transcoding {
 /// Whether [`check_request`] has to run: the route checks or edits bodies, or the request has
 /// `If-Match` and any route reads bodies.
 #[inline(always)]
-pub(in crate::request) fn takes(
+pub(crate) fn takes(
     live: &LiveRoute,
     action: &PreparedAction<'_>,
     context: &RequestContext,
@@ -88,7 +86,7 @@ fn has_if_match(action: &PreparedAction<'_>) -> bool {
 
 /// Validates a request that is to be forwarded or queued, and applies the route's edits to its
 /// body.
-pub(in crate::request) async fn check_request(
+pub(crate) async fn check_request(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,

@@ -1,5 +1,5 @@
 //! Answers a request from the response cache. On a miss, concurrent requests share one fetch from
-//! the endpoint. The caching rules are in `crate::cache`.
+//! the endpoint. The caching rules are in `cache`.
 //!
 //! `key` decides which requests share a response, `miss` decides what a request waits for if no
 //! fresh response is cached, and `fetch` sends the request to the endpoint. `respond` builds the
@@ -17,10 +17,10 @@ mod of_lookup;
 mod respond;
 
 pub use explain::{CacheProspect, ExplainedCaller, prospect};
-pub(in crate::request) use invalidate::X_SHOAL_PURGE;
+pub(crate) use invalidate::X_SHOAL_PURGE;
 
-pub(in crate::request) use of_lookup::answer_lookup;
-pub(in crate::request) use respond::{StoredBodyId, not_modified};
+pub(crate) use of_lookup::answer_lookup;
+pub(crate) use respond::{StoredBodyId, not_modified};
 
 use self::{
     invalidate::is_write,
@@ -29,37 +29,35 @@ use self::{
     miss::{Miss, MissedRequest},
 };
 use super::{links::LinkMap, overload};
-use crate::{
-    cache::{
-        conditions::Conditions,
-        directives::RequestDirectives,
-        fetches::FetchKey,
-        outcome::{CacheOutcome, CacheResult, NotStored},
-        reuse::{ResponseAge, Reuse},
-        tags::Tag,
-    },
-    live::snapshot::{LiveCache, LiveRoute, Snapshot},
-    protocol::header_map,
-    request::{
-        environment::RequestEnvironment,
-        rejection::Rejection,
-        send::{endpoint_cookie, token_exchange},
-        state::{
-            admitted::AdmittedRequest,
-            context::RequestContext,
-            pending_purge::{PendingPurge, WriteResponse},
-            prepared::{PreparedAction, PreparedForward},
-            response_body::ResponseBody,
-            upstream_request::AttemptBody,
-        },
+use crate::request::{
+    environment::RequestEnvironment,
+    rejection::Rejection,
+    send::{endpoint_cookie, token_exchange},
+    state::{
+        admitted::AdmittedRequest,
+        context::RequestContext,
+        pending_purge::{PendingPurge, WriteResponse},
+        prepared::{PreparedAction, PreparedForward},
+        response_body::ResponseBody,
+        upstream_request::AttemptBody,
     },
 };
+use cache::{
+    conditions::Conditions,
+    directives::RequestDirectives,
+    fetches::FetchKey,
+    outcome::{CacheOutcome, CacheResult, NotStored},
+    reuse::{ResponseAge, Reuse},
+    tags::Tag,
+};
 use http::{HeaderMap, Method, Response, request::Parts};
+use live::snapshot::{LiveCache, LiveRoute, Snapshot};
+use protocol::header_map;
 
 /// Whether the route may answer the request from the cache. Such a request may never reach the
 /// service, so the service's overload check is put off until a fetch is needed.
 #[inline(always)]
-pub(in crate::request) fn takes(live: &LiveRoute, method: &Method) -> bool {
+pub(crate) fn takes(live: &LiveRoute, method: &Method) -> bool {
     live.cache.is_some()
         && !live.is_fallback
         && matches!(
@@ -70,7 +68,7 @@ pub(in crate::request) fn takes(live: &LiveRoute, method: &Method) -> bool {
 
 /// Answers a request from the cache, fetching on a miss, by replacing `action` with the response. A
 /// request that bypasses the cache is left to be forwarded.
-pub(in crate::request) async fn answer(
+pub(crate) async fn answer(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
@@ -234,17 +232,14 @@ fn bypass(
 /// Whether this node or another cluster member has a response cache that a write request may have
 /// to invalidate.
 #[inline(always)]
-pub(in crate::request) fn is_anywhere(
-    snapshot: &Snapshot,
-    environment: &RequestEnvironment,
-) -> bool {
+pub(crate) fn is_anywhere(snapshot: &Snapshot, environment: &RequestEnvironment) -> bool {
     snapshot.uses_cache || environment.cache.is_elsewhere_too(snapshot.cached_routes)
 }
 
 /// Notes which cached responses a modifying request has to purge. That is done before the request
 /// is sent, so that they are also purged if it ends without a response.
 #[inline(always)]
-pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
+pub(crate) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
     let environment = &context.connection.environment;
     if is_write(context.method(), &admitted.live_route.route)
         && is_anywhere(&environment.snapshot.load(), environment)
@@ -256,7 +251,7 @@ pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, context: &mut Re
 /// Adds the cache result to the response's headers, or purges the cached responses that a modifying
 /// request has changed.
 #[inline(always)]
-pub(in crate::request) fn finish(
+pub(crate) fn finish(
     response: &mut Response<ResponseBody>,
     admitted: &mut AdmittedRequest<'_>,
     context: &mut RequestContext,

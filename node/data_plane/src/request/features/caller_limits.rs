@@ -1,19 +1,14 @@
 //! Shows a caller its own limits, for `/ratelimit/status` and the page of an account.
 
-use crate::{
-    live::snapshot::{LiveLimit, LiveRoute, Snapshot},
-    membership::limit_usage::KeyUsageReport,
-    protocol::field_values::seconds_rounded_up,
-    request::{
-        environment::RequestEnvironment,
-        features::conditions::KnownCaller,
-        state::{
-            context::RequestContext,
-            head::{CheckedRequest, KeyInputs},
-            response_body::ResponseBody,
-        },
-        values::{caller::Caller, caller_values},
+use crate::request::{
+    environment::RequestEnvironment,
+    features::conditions::KnownCaller,
+    state::{
+        context::RequestContext,
+        head::{CheckedRequest, KeyInputs},
+        response_body::ResponseBody,
     },
+    values::{caller::Caller, caller_values},
 };
 use actors::{
     credentials::identity::Identity,
@@ -23,6 +18,9 @@ use bytes::Bytes;
 use cluster::stable_hash;
 use config::{Expression, HostPattern, KeyPart, LimitMode, LimitScope};
 use http::{HeaderValue, Method, Response, header, request::Parts};
+use live::snapshot::{LiveLimit, LiveRoute, Snapshot};
+use membership::limit_usage::KeyUsageReport;
+use protocol::field_values::seconds_rounded_up;
 use serde_json::{Value, json};
 use std::{
     collections::HashSet,
@@ -32,7 +30,7 @@ use std::{
 };
 
 /// A limit that counts a caller, with what this node knows of the caller's use.
-pub(in crate::request) struct CallerLimit {
+pub(crate) struct CallerLimit {
     name: String,
     /// The rate of the limit as text, such as `100/s`.
     allows: String,
@@ -127,7 +125,7 @@ impl CallerLimit {
 
 /// Returns the limits that count a caller on the routes that it may use. The names and rates of
 /// other limits may be those of other tenants.
-pub(in crate::request) fn caller_limits(
+pub(crate) fn caller_limits(
     caller: &Caller<'_>,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -226,7 +224,7 @@ fn names_caller(part: &KeyPart) -> bool {
 }
 
 /// Builds the page `/ratelimit/status`: what a caller has left of each limit that counts it.
-pub(in crate::request) async fn limits(
+pub(crate) async fn limits(
     environment: &RequestEnvironment,
     found: Vec<CallerLimit>,
     identity: &Identity,
@@ -256,7 +254,7 @@ pub(in crate::request) async fn limits(
 }
 
 /// Builds a 200 response for a page that shoal serves itself.
-pub(in crate::request) fn page_response(
+pub(crate) fn page_response(
     body: Bytes,
     content_type: &'static str,
     method: &Method,

@@ -7,28 +7,26 @@
 //! `If-Range` keeps its suffix and so never matches, which prevents a caller from joining
 //! uncompressed bytes to part of a compressed response.
 
-pub(in crate::request) mod accepted_codings;
+pub(crate) mod accepted_codings;
 
 use self::accepted_codings::AcceptedCodings;
 use super::cache::StoredBodyId;
-use crate::{
-    bodies::content_head::OF_ORIGINAL_BYTES,
-    cache::store::{Item, compressed_key},
-    live::snapshot::LiveRoute,
-    protocol::content_coding::ContentCoding,
-    request::{
-        environment::RequestEnvironment,
-        state::response_body::{
-            ResponseBody,
-            compressor::{Compressor, encoder},
-        },
+use crate::request::{
+    environment::RequestEnvironment,
+    state::response_body::{
+        ResponseBody,
+        compressor::{Compressor, encoder},
     },
 };
+use bodies::content_head::OF_ORIGINAL_BYTES;
 use bytes::Bytes;
+use cache::store::{Item, compressed_key};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts,
 };
 use http_body::Body as _;
+use live::snapshot::LiveRoute;
+use protocol::content_coding::ContentCoding;
 use std::str;
 use strum::VariantArray;
 
@@ -242,7 +240,7 @@ impl ResponseCompression {
 }
 
 /// The codings that a caller accepts, the best first.
-pub(in crate::request) fn accepted_codings(headers: &HeaderMap) -> Vec<ContentCoding> {
+pub(crate) fn accepted_codings(headers: &HeaderMap) -> Vec<ContentCoding> {
     AcceptedCodings::of(headers).in_order()
 }
 
@@ -339,7 +337,7 @@ fn forbids_changes(headers: &HeaderMap) -> bool {
     })
 }
 
-pub(in crate::request) fn add_vary(headers: &mut HeaderMap) {
+pub(crate) fn add_vary(headers: &mut HeaderMap) {
     let varies_already = has_token(headers, header::VARY, |token| {
         token == "*" || token.eq_ignore_ascii_case("accept-encoding")
     });

@@ -4,20 +4,16 @@
 //! interpretation is called a reading. A condition is evaluated for all readings, so that a caller
 //! cannot evade it by the spelling of a path.
 
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, facts::RequestFacts,
-            head::CheckedRequest,
-        },
-        values::{
-            as_served::{self, FieldNames},
-            caller_values, sent_values,
-            template_context::TemplateContext,
-        },
+use crate::request::{
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, facts::RequestFacts,
+        head::CheckedRequest,
     },
-    telemetry::metrics::EXPRESSION_ERRORS,
+    values::{
+        as_served::{self, FieldNames},
+        caller_values, sent_values,
+        template_context::TemplateContext,
+    },
 };
 use actors::credentials::identity::Identity;
 use config::{
@@ -25,6 +21,7 @@ use config::{
     SentValue, ValueTemplatePart, percent,
 };
 use http::request::Parts;
+use live::snapshot::LiveRoute;
 use std::{
     borrow::Cow,
     iter,
@@ -32,6 +29,7 @@ use std::{
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
+use telemetry::metrics::EXPRESSION_ERRORS;
 
 /// The value of a claim that the issuer has left out of a token. The text completes an error
 /// message.
@@ -62,7 +60,7 @@ impl ExpressionUse<'_> {
 
 /// Whether the route's `require` conditions also hold for `path`, another path that leads to the
 /// file being served.
-pub(in crate::request) fn hold_for_path(
+pub(crate) fn hold_for_path(
     admitted: &AdmittedRequest<'_>,
     path: &str,
     parts: &Parts,
@@ -92,7 +90,7 @@ pub(in crate::request) fn hold_for_path(
 
 /// Whether the request would meet the `require` conditions of another route, `live`. Nothing is
 /// reported.
-pub(in crate::request) fn hold(
+pub(crate) fn hold(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -112,7 +110,7 @@ pub(in crate::request) fn hold(
 }
 
 /// Like [`hold`], but takes the conditions that read lookups as true.
-pub(in crate::request) fn may_hold(request: Request<'_>, hooks: &impl RequestFacts) -> bool {
+pub(crate) fn may_hold(request: Request<'_>, hooks: &impl RequestFacts) -> bool {
     let mut conditions = request.live.route.conditions().iter();
     conditions.all(|it| {
         it.reads_lookups() || request.judge(it, ExpressionUse::Require, hooks) == Ok(true)
@@ -122,7 +120,7 @@ pub(in crate::request) fn may_hold(request: Request<'_>, hooks: &impl RequestFac
 /// Returns the route's limits that may turn out not to count the request once its caller is
 /// identified: those that another limit may replace (`yields_to`), and those whose `when` may be
 /// false.
-pub(in crate::request) fn maybe_exempt(
+pub(crate) fn maybe_exempt(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -151,17 +149,17 @@ pub(in crate::request) fn maybe_exempt(
 
 /// A request for which expressions are evaluated.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct Request<'a> {
-    pub(in crate::request) live: &'a LiveRoute,
-    pub(in crate::request) checked: &'a CheckedRequest<'a>,
-    pub(in crate::request) parts: &'a Parts,
-    pub(in crate::request) identity: Option<&'a Identity>,
+pub(crate) struct Request<'a> {
+    pub(crate) live: &'a LiveRoute,
+    pub(crate) checked: &'a CheckedRequest<'a>,
+    pub(crate) parts: &'a Parts,
+    pub(crate) identity: Option<&'a Identity>,
 }
 
 impl Request<'_> {
     /// Evaluates a condition and reports the result to `hooks`. Returns `None` if the evaluation
     /// fails.
-    pub(in crate::request) fn holds(
+    pub(crate) fn holds(
         self,
         condition: &Arc<Expression>,
         role: ExpressionUse<'_>,
@@ -182,7 +180,7 @@ impl Request<'_> {
 
     /// Evaluates a condition for every way in which an endpoint may interpret the path, and returns
     /// the result that is worst for the caller.
-    pub(in crate::request) fn judge(
+    pub(crate) fn judge(
         self,
         condition: &Expression,
         role: ExpressionUse<'_>,
@@ -251,7 +249,7 @@ impl Request<'_> {
 
     /// Evaluates an expression once, for the normalised path, with the given method of
     /// [`Expression`].
-    pub(in crate::request) fn run<T>(
+    pub(crate) fn run<T>(
         self,
         expression: &Expression,
         hooks: &impl RequestFacts,
@@ -349,16 +347,16 @@ impl RequestInputs for Inputs<'_> {
 
 /// A caller of a route, of whose requests nothing else is known.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct KnownCaller<'a> {
-    pub(in crate::request) route: &'a Route,
-    pub(in crate::request) identity: Option<&'a Identity>,
-    pub(in crate::request) client_ip: IpAddr,
-    pub(in crate::request) host: Option<&'a str>,
+pub(crate) struct KnownCaller<'a> {
+    pub(crate) route: &'a Route,
+    pub(crate) identity: Option<&'a Identity>,
+    pub(crate) client_ip: IpAddr,
+    pub(crate) host: Option<&'a str>,
 }
 
 impl KnownCaller<'_> {
     /// Whether a condition holds for this caller. `None` if that depends on the request.
-    pub(in crate::request) fn meets(self, condition: &Expression) -> Option<bool> {
+    pub(crate) fn meets(self, condition: &Expression) -> Option<bool> {
         let is_unknown = |read: &InputRead| {
             !read.input.needs_identity() && matches!(self.read(&read.input), InputValue::Unknown(_))
         };
@@ -445,7 +443,7 @@ impl Inputs<'_> {
 
 /// Returns the value of a query parameter that gRPC transcoding maps to a message field, under
 /// whichever of the field's names it is sent.
-pub(in crate::request) fn grpc_field(
+pub(crate) fn grpc_field(
     name: &SentValue,
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,

@@ -5,18 +5,16 @@
 //! refuse.
 
 use super::queueing;
-use crate::{
-    live::snapshot::LiveRoute,
-    request::state::{
-        grpc_web::{EXPOSED, WebForm},
-        response_body::ResponseBody,
-    },
+use crate::request::state::{
+    grpc_web::{EXPOSED, WebForm},
+    response_body::ResponseBody,
 };
 use bytes::Bytes;
 use config::{CorsOrigin, CorsPolicy, Route, RouteAction, RoutingRequest, RoutingTable};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts,
 };
+use live::snapshot::LiveRoute;
 
 /// The method that a preflight asks about; `None` for other requests.
 #[inline]

@@ -1,34 +1,28 @@
 //! Charges limits with the cost that a response reports, such as its LLM token count.
-//! `crate::bodies::cost` reads the number and computes the charge.
+//! `bodies::cost` reads the number and computes the charge.
 //!
 //! The charge is made when the request ends, in whatever way, and before the caller gets the last
 //! piece of the response.
 
 use super::stream_usage;
-use crate::{
-    bodies::cost::CostMeter,
-    cache::outcome::CacheResult,
-    live::snapshot::LiveCost,
-    request::state::{
-        admitted::AdmittedRequest,
-        context::RequestContext,
-        pending_cost::{PendingCost, SharedMeter},
-        prepared::PreparedAction,
-        response_body::ResponseBody,
-    },
+use crate::request::state::{
+    admitted::AdmittedRequest,
+    context::RequestContext,
+    pending_cost::{PendingCost, SharedMeter},
+    prepared::PreparedAction,
+    response_body::ResponseBody,
 };
+use bodies::cost::CostMeter;
+use cache::outcome::CacheResult;
 use config::CostSource;
 use http::{Response, request::Parts};
+use live::snapshot::LiveCost;
 use std::sync::{Arc, Mutex};
 
 /// Notes the limits and keys to which the response's cost will be charged. The keys may depend on
 /// request headers, which are gone by the time of the response.
 #[inline(always)]
-pub(in crate::request) fn begin(
-    admitted: &AdmittedRequest<'_>,
-    parts: &Parts,
-    context: &mut RequestContext,
-) {
+pub(crate) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &mut RequestContext) {
     if let Some(live) = &admitted.live_route.cost {
         context.cost = Some(PendingCost::new(live, admitted, parts));
     }
@@ -37,7 +31,7 @@ pub(in crate::request) fn begin(
 /// Begins to read the request's rate limit cost from the response, if an endpoint has made the
 /// response for this request.
 #[inline(always)]
-pub(in crate::request) fn watch(
+pub(crate) fn watch(
     response: &mut Response<ResponseBody>,
     action: &PreparedAction<'_>,
     context: &RequestContext,
@@ -62,7 +56,7 @@ pub(in crate::request) fn watch(
 
 /// Begins to read the request's rate limit cost from a gRPC response that was translated to JSON,
 /// if the cost is in a JSON field. A cost in the trailers has to be read before the translation.
-pub(in crate::request) fn watch_translated(
+pub(crate) fn watch_translated(
     mut response: Response<ResponseBody>,
     context: &RequestContext,
 ) -> Response<ResponseBody> {

@@ -1,29 +1,27 @@
 //! Builds the response for a rejection: a problem document (RFC 9457), or the form that gRPC and
 //! Connect callers read.
 
-use crate::{
-    bodies::fault::BodyFault,
-    protocol::{
-        field_values::{number_value, seconds_rounded_up},
-        header_map,
-        problem_document::{self, ProblemDocument, ProblemValue},
-        transcoding::{CallRefusal, ConnectForm, end_of_stream, error_json},
+use crate::request::{
+    rejection::{
+        AuthenticationRejection, CredentialRefusal, FileRefusal, Rejection,
+        call_error::ImmediateStatus,
+        client_form::{self, ClientForm},
+        kinds::RejectionKind,
     },
-    request::{
-        rejection::{
-            AuthenticationRejection, CredentialRefusal, FileRefusal, Rejection,
-            call_error::ImmediateStatus,
-            client_form::{self, ClientForm},
-            kinds::RejectionKind,
-        },
-        state::{context::RequestContext, response_body::ResponseBody},
-    },
+    state::{context::RequestContext, response_body::ResponseBody},
 };
 use actors::credentials::certificate::CertificateRefusal;
+use bodies::fault::BodyFault;
 use bytes::Bytes;
 use config::ErrorCode;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
+use protocol::{
+    field_values::{number_value, seconds_rounded_up},
+    header_map,
+    problem_document::{self, ProblemDocument, ProblemValue},
+};
 use std::{borrow::Cow, time::Duration};
+use transcoding::{CallRefusal, ConnectForm, end_of_stream, error_json};
 
 impl Rejection {
     /// Builds the response for the rejection: a problem document (RFC 9457), or a trailers-only
@@ -337,7 +335,7 @@ impl Rejection {
     }
 
     /// Builds the trailers-only gRPC response for this rejection.
-    pub(in crate::request) fn grpc(&self, context: &RequestContext) -> Response<ResponseBody> {
+    pub(crate) fn grpc(&self, context: &RequestContext) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::whole(Bytes::new()));
         let headers = response.headers_mut();
         *headers = self.metadata();

@@ -3,30 +3,16 @@
 
 mod response;
 
-pub(in crate::request) use response::{finish, is_open};
+pub(crate) use response::{finish, is_open};
 
-use crate::{
-    live::{
-        grpc_methods::GrpcMethods,
-        snapshot::{LiveRoute, LiveService},
-    },
-    outbound::request_body::{ReplayBuffer, UploadBody},
-    protocol::{
-        header_map::remove_all,
-        transcoding::{
-            self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream,
-            Transcoder,
-        },
-    },
-    request::{
-        rejection::Rejection,
-        state::{
-            context::RequestContext,
-            grpc_web::WebForm,
-            prepared::{JsonCall, Outgoing, PendingCall, PreparedAction},
-            response_body::{ResponseError, translated_body::CallContext},
-            upstream_request::{AttemptBody, UpstreamRequest},
-        },
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        context::RequestContext,
+        grpc_web::WebForm,
+        prepared::{JsonCall, Outgoing, PendingCall, PreparedAction},
+        response_body::{ResponseError, translated_body::CallContext},
+        upstream_request::{AttemptBody, UpstreamRequest},
     },
 };
 use bytes::{Bytes, BytesMut};
@@ -35,7 +21,16 @@ use http::{
     Extensions, HeaderName, HeaderValue, Method, header, request::Parts, uri::PathAndQuery,
 };
 use http_body::Body;
+use live::{
+    grpc_methods::GrpcMethods,
+    snapshot::{LiveRoute, LiveService},
+};
+use outbound::request_body::{ReplayBuffer, UploadBody};
+use protocol::header_map::remove_all;
 use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+use transcoding::{
+    BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, Transcoder,
+};
 
 const TIMEOUT: &str = "grpc-timeout";
 
@@ -54,13 +49,13 @@ struct CallRequest<'a> {
 
 /// Whether the request goes to a service with `grpc`.
 #[inline]
-pub(in crate::request) fn is_wanted(action: &PreparedAction<'_>) -> bool {
+pub(crate) fn is_wanted(action: &PreparedAction<'_>) -> bool {
     matches!(action, PreparedAction::Forward(forward) if forward.to.service().methods.is_some())
 }
 
 /// Translates the request into a gRPC call. Waits until the whole body has come, unless its
 /// messages can be translated as they arrive.
-pub(in crate::request) async fn begin(
+pub(crate) async fn begin(
     action: &mut PreparedAction<'_>,
     parts: &mut Parts,
     context: &RequestContext,
@@ -102,7 +97,7 @@ pub(in crate::request) async fn begin(
 ///
 /// The translation removes the headers that mark a Connect call. So the kind of call is kept in
 /// `extensions`, where [`connect_form`] finds it if an error has to be sent.
-pub(in crate::request) async fn begin_request(
+pub(crate) async fn begin_request(
     to: &Outgoing<'_>,
     request: &mut UpstreamRequest,
     context: CallContext<'_>,
@@ -415,7 +410,7 @@ impl CallRequest<'_> {
 
 /// Whether a request is exempt from the route's `max_body`. It is if the route uses the default
 /// limit and the request calls a client-streaming gRPC method.
-pub(in crate::request) fn is_exempt_from_max_body(
+pub(crate) fn is_exempt_from_max_body(
     route: &Route,
     service: &LiveService,
     parts: &Parts,
@@ -438,10 +433,7 @@ pub(in crate::request) fn is_exempt_from_max_body(
 
 /// Returns the kind of Connect protocol call, which decides the format of an error response. `None`
 /// if the caller does not use Connect.
-pub(in crate::request) fn connect_form(
-    parts: &Parts,
-    live: Option<&LiveRoute>,
-) -> Option<ConnectForm> {
+pub(crate) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<ConnectForm> {
     if let Some(form) = parts.extensions.get() {
         return Some(*form);
     }

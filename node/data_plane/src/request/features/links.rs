@@ -8,19 +8,17 @@ use super::{
     redirect::with_one_slash,
     set_cookie::{self, SetCookie},
 };
-use crate::{
-    live::snapshot::LiveService,
-    protocol::caller_address::Scheme,
-    request::{
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            head::CheckedRequest,
-        },
-        values::{caller_values::PathOwner, transform},
+use crate::request::{
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        head::CheckedRequest,
     },
+    values::{caller_values::PathOwner, transform},
 };
 use config::{HostHeaderPolicy, LinkRewrite, PathRewrite, PathTemplatePart, Route};
 use http::{HeaderMap, HeaderName, header, uri::Authority};
+use live::snapshot::LiveService;
+use protocol::caller_address::Scheme;
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -80,7 +78,7 @@ impl<'a> LinkMap<'a> {
         })
     }
 
-    pub(in crate::request) fn rewrite(&self, headers: &mut HeaderMap) {
+    pub(crate) fn rewrite(&self, headers: &mut HeaderMap) {
         edit_redirects(headers, |url| self.reference(url));
         if self.rule == LinkRewrite::Redirects {
             return;
@@ -112,7 +110,7 @@ impl<'a> LinkMap<'a> {
     }
 
     /// Rewrites an endpoint's URL or path for the caller. `None` if it stays as it is.
-    pub(in crate::request) fn reference(&self, text: &str) -> Option<String> {
+    pub(crate) fn reference(&self, text: &str) -> Option<String> {
         match strip_scheme(text) {
             Some((rest, default_port)) => self.url(rest, default_port),
             None if text.starts_with('/') => self.path(text),
@@ -320,10 +318,7 @@ fn strip_scheme(url: &str) -> Option<(&str, u16)> {
 
 /// Edits the URL in `Location`, and that in a `Refresh` value such as `5; url=URL`, where it may be
 /// in quotes.
-pub(in crate::request) fn edit_redirects(
-    headers: &mut HeaderMap,
-    edit: impl Fn(&str) -> Option<String>,
-) {
+pub(crate) fn edit_redirects(headers: &mut HeaderMap, edit: impl Fn(&str) -> Option<String>) {
     edit_each(headers, header::LOCATION, &edit);
     edit_each(headers, header::REFRESH, |text| {
         let start = text.to_ascii_lowercase().find("url=")? + "url=".len();

@@ -6,24 +6,22 @@
 //! and `cookies` reads and writes the login cookies. The login paths, such as the callback, are
 //! served by `request/pages/login.rs`.
 
-pub(in crate::request) mod cookies;
-pub(in crate::request) mod refusal_page;
+pub(crate) mod cookies;
+pub(crate) mod refusal_page;
 mod session;
 
-pub(in crate::request) use refusal_page::RefusalPage;
-pub(in crate::request) use session::{ShownSession, from_cookie, removal_of_cookie, renew};
+pub(crate) use refusal_page::RefusalPage;
+pub(crate) use session::{ShownSession, from_cookie, removal_of_cookie, renew};
 
-use crate::{
-    live::snapshot::UsedLogin,
-    request::state::head::{Arrival, CheckedRequest},
-};
+use crate::request::state::head::{Arrival, CheckedRequest};
 use config::RoutingRequest;
 use http::{header, request::Parts};
+use live::snapshot::UsedLogin;
 
 /// Decides whether the login provider `used` answers `path`, one of its own paths such as its
 /// callback, on this request's host. If so, returns how specifically its routes match the host, so
 /// that the best of several providers can be chosen.
-pub(in crate::request) fn serves(
+pub(crate) fn serves(
     used: &UsedLogin,
     path: &str,
     checked: &CheckedRequest<'_>,
@@ -42,7 +40,7 @@ pub(in crate::request) fn serves(
 /// Whether the request is a browser's navigation to a page, and not a script's request. Browsers
 /// send `Sec-Fetch-Mode` only to hosts with TLS and to loopback, so without it other headers
 /// decide.
-pub(in crate::request) fn is_navigation(parts: &Parts) -> bool {
+pub(crate) fn is_navigation(parts: &Parts) -> bool {
     let headers = &parts.headers;
     if let Some(mode) = headers.get("sec-fetch-mode") {
         return mode == "navigate";

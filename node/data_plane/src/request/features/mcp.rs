@@ -6,35 +6,30 @@
 //! that the endpoint has made. So any node finds the endpoint from the id, and none has to store
 //! sessions.
 
-use crate::{
-    bodies::operation_name::{McpMessage, UnclearBody},
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::{OperationRefusal, Rejection},
-        send::endpoint_cookie,
-        state::{context::RequestContext, facts::ChoiceHooks, prepared::PreparedAction},
-    },
+use crate::request::{
+    rejection::{OperationRefusal, Rejection},
+    send::endpoint_cookie,
+    state::{context::RequestContext, facts::ChoiceHooks, prepared::PreparedAction},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bodies::operation_name::{McpMessage, UnclearBody};
 use config::{HostPattern, Route};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use live::snapshot::LiveRoute;
 
 const SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 
 /// Where a session lives.
-pub(in crate::request) struct Session {
+pub(crate) struct Session {
     /// The position of the session's service among those between which the route splits its
     /// traffic.
-    pub(in crate::request) side: usize,
-    pub(in crate::request) endpoint: u64,
+    pub(crate) side: usize,
+    pub(crate) endpoint: u64,
 }
 
 /// Checks that `Mcp-Method` and `Mcp-Name` agree with the body. shoal authorises a call by its
 /// body, but an endpoint or a proxy behind shoal may act on the headers.
-pub(in crate::request) fn check_headers(
-    message: &McpMessage,
-    headers: &HeaderMap,
-) -> Result<(), UnclearBody> {
+pub(crate) fn check_headers(message: &McpMessage, headers: &HeaderMap) -> Result<(), UnclearBody> {
     for value in headers.get_all("mcp-method") {
         let method = message.method.as_deref();
         if !method.is_some_and(|method| header_equals(value, method)) {
@@ -70,7 +65,7 @@ fn header_equals(value: &HeaderValue, text: &str) -> bool {
 /// own host name at this node. A caller without a credential is refused if its `Origin` is neither
 /// local nor allowed by `cors`. The MCP server cannot notice the attack by `Host`, because shoal
 /// may replace that header.
-pub(in crate::request) fn check_origin(
+pub(crate) fn check_origin(
     route: &Route,
     has_credential: bool,
     headers: &HeaderMap,
@@ -100,7 +95,7 @@ fn is_known_origin(origin: &str, route: &Route) -> bool {
 
 /// Finds the endpoint that has the request's session. `None` for a request without one.
 #[cold]
-pub(in crate::request) fn session(
+pub(crate) fn session(
     live: &LiveRoute,
     headers: &HeaderMap,
     hooks: &impl ChoiceHooks,
@@ -137,7 +132,7 @@ fn split_id(sent: &HeaderValue) -> Option<(u64, HeaderValue)> {
 
 /// Removes the mark from the session id, so that the endpoint gets the id that it has made.
 #[cold]
-pub(in crate::request) fn remove_mark(live: &LiveRoute, headers: &mut HeaderMap) {
+pub(crate) fn remove_mark(live: &LiveRoute, headers: &mut HeaderMap) {
     if live.is_mcp
         && let Some((_, id)) = headers.get(SESSION).and_then(split_id)
     {
@@ -147,7 +142,7 @@ pub(in crate::request) fn remove_mark(live: &LiveRoute, headers: &mut HeaderMap)
 
 /// Puts the mark of the endpoint that has answered in front of its session id.
 #[cold]
-pub(in crate::request) fn add_mark(
+pub(crate) fn add_mark(
     headers: &mut HeaderMap,
     action: &PreparedAction<'_>,
     context: &RequestContext,

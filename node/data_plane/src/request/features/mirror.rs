@@ -14,30 +14,28 @@ use self::{
     exchange::{CopiedRequest, Recipient, SentTarget},
 };
 use super::queueing;
-use crate::{
-    bodies::{
-        comparison::BODY_MAX,
-        copy::{BodyCopy, Copied},
-        memory::MemoryBudget,
+use crate::request::{
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        prepared::{PreparedAction, PreparedForward},
+        response_body::ResponseBody,
+        upstream_request::UpstreamRequest,
     },
-    cache::outcome::CacheResult,
-    live::snapshot::{LiveMirror, LiveMirrors},
-    protocol::request_target::{self, PathReadings, RawTarget},
-    request::{
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            prepared::{PreparedAction, PreparedForward},
-            response_body::ResponseBody,
-            upstream_request::UpstreamRequest,
-        },
-        values::transform::{self, own_via},
-    },
+    values::transform::{self, own_via},
 };
 use api::mirror_report::CopyResult;
+use bodies::{
+    comparison::BODY_MAX,
+    copy::{BodyCopy, Copied},
+    memory::MemoryBudget,
+};
 use bytes::Bytes;
+use cache::outcome::CacheResult;
 use config::Way;
 use http::{HeaderMap, Response, header, request::Parts};
+use live::snapshot::{LiveMirror, LiveMirrors};
+use protocol::request_target::{self, PathReadings, RawTarget};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -47,7 +45,7 @@ const COPY_OVERHEAD: usize = 48 << 10;
 
 /// The copies of one request for its mirrors. They are held back until the route's own service has
 /// answered.
-pub(in crate::request) struct Copies {
+pub(crate) struct Copies {
     /// The mirrors that were chosen for the request and do not get it, each with the reason.
     skipped: Vec<(Arc<LiveMirror>, CopyResult)>,
     recipients: Vec<Recipient>,
@@ -64,7 +62,7 @@ struct PendingCopy {
 
 /// Chooses the mirrors that get the request, and copies it before it is forwarded.
 #[inline(always)]
-pub(in crate::request) fn copy(
+pub(crate) fn copy(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
@@ -80,7 +78,7 @@ pub(in crate::request) fn copy(
 
 /// Sends the copies, now that the route's own service has given `response`.
 #[inline(always)]
-pub(in crate::request) fn send(
+pub(crate) fn send(
     copies: Option<Box<Copies>>,
     response: &mut Response<ResponseBody>,
     context: &mut RequestContext,

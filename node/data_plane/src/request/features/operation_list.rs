@@ -5,40 +5,38 @@
 //! does not name.
 
 use super::{bodies, cache::StoredBodyId, whole_response};
-use crate::{
-    bodies::{
-        content_head::{self, ContentHead},
-        event_filter::EventFilter as _,
-        model_list,
-        tool_list::{self, ToolFilter},
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, head::CheckedRequest,
+        response_body::ResponseBody,
     },
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, head::CheckedRequest,
-            response_body::ResponseBody,
-        },
-    },
+};
+use ::bodies::{
+    content_head::{self, ContentHead},
+    event_filter::EventFilter as _,
+    model_list,
+    tool_list::{self, ToolFilter},
 };
 use bytes::Bytes;
 use config::{BodyOperations, DirectResponse, OTHER_OPERATIONS, ServiceName, percent};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use live::snapshot::LiveRoute;
 use std::sync::LazyLock;
 
 /// A request extension that says, for each operation of the route, whether the caller may use it.
 #[derive(Clone)]
-pub(in crate::request) struct ShownOperations {
-    pub(in crate::request) operations: BodyOperations,
+pub(crate) struct ShownOperations {
+    pub(crate) operations: BodyOperations,
     /// One flag for each of `operations`, in their order.
-    pub(in crate::request) are_shown: Vec<bool>,
+    pub(crate) are_shown: Vec<bool>,
     /// The model that a request for `…/models/NAME` asks about. `None` if it asks for the list.
-    pub(in crate::request) only: Option<String>,
+    pub(crate) only: Option<String>,
 }
 
 impl ShownOperations {
     /// Whether the caller may use the operation with this name.
-    pub(in crate::request) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.operations
             .position(Some(name))
             .is_some_and(|position| self.are_shown[position])
@@ -52,7 +50,7 @@ impl ShownOperations {
     /// route names and the caller may use, unless the request can go to the model's own service.
     /// That is only so if the same service gets the `OTHER_OPERATIONS`, and the caller may use
     /// those.
-    pub(in crate::request) fn is_described_by_route(&self, model: &str, route: &LiveRoute) -> bool {
+    pub(crate) fn is_described_by_route(&self, model: &str, route: &LiveRoute) -> bool {
         let is_named =
             model != OTHER_OPERATIONS && self.operations.names().any(|name| name == model);
         let is_forwarded = self.has(OTHER_OPERATIONS)
@@ -68,7 +66,7 @@ impl ShownOperations {
 
 /// Returns `NAME` of a path `…/models/NAME`; it may contain slashes. `field` is the field of
 /// request bodies that names the route's operations, and has to be `model`.
-pub(in crate::request) fn asked_model(field: &str, checked: &CheckedRequest<'_>) -> Option<String> {
+pub(crate) fn asked_model(field: &str, checked: &CheckedRequest<'_>) -> Option<String> {
     if field != "model" {
         return None;
     }
@@ -79,11 +77,7 @@ pub(in crate::request) fn asked_model(field: &str, checked: &CheckedRequest<'_>)
 
 /// Whether the request asks for the list of models. `field` is the field of request bodies that
 /// names the route's operations.
-pub(in crate::request) fn is_for_models(
-    field: &str,
-    method: &Method,
-    checked: &CheckedRequest<'_>,
-) -> bool {
+pub(crate) fn is_for_models(field: &str, method: &Method, checked: &CheckedRequest<'_>) -> bool {
     field == "model"
         && method == Method::GET
         && checked
@@ -96,10 +90,7 @@ pub(in crate::request) fn is_for_models(
 /// Returns the response to a request for models that goes to no service, because the caller may use
 /// only those that the route names. It is an empty list, to which [`finish`] adds those models.
 #[cold]
-pub(in crate::request) fn own_answer(
-    live: &LiveRoute,
-    parts: &Parts,
-) -> Option<&'static DirectResponse> {
+pub(crate) fn own_answer(live: &LiveRoute, parts: &Parts) -> Option<&'static DirectResponse> {
     static EMPTY: LazyLock<DirectResponse> = LazyLock::new(|| DirectResponse {
         status: 200,
         template: None,
@@ -115,7 +106,7 @@ pub(in crate::request) fn own_answer(
 
 /// Asks the endpoint for the whole list, uncompressed, so that it can be filtered.
 #[cold]
-pub(in crate::request) fn ask(parts: &mut Parts) {
+pub(crate) fn ask(parts: &mut Parts) {
     if parts.extensions.get::<ShownOperations>().is_some() {
         parts.headers.insert(
             header::ACCEPT_ENCODING,
@@ -126,7 +117,7 @@ pub(in crate::request) fn ask(parts: &mut Parts) {
 }
 
 /// Removes from the list in a response the operations that the caller may not use.
-pub(in crate::request) async fn finish(
+pub(crate) async fn finish(
     response: &mut Response<ResponseBody>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,

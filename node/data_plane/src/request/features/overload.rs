@@ -1,23 +1,21 @@
 //! Decides whether a service with `overload` has room for a request: at admission, before a fetch
 //! of the cache, and at a fallback.
 
-pub(in crate::request) mod importance;
-pub(in crate::request) mod pressure;
+pub(crate) mod importance;
+pub(crate) mod pressure;
 
-use crate::{
-    live::snapshot::LiveService,
-    protocol::caller_address::address_key,
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, facts::RequestFacts,
-            head::KeyInputs, prepared::PreparedForward,
-        },
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, facts::RequestFacts, head::KeyInputs,
+        prepared::PreparedForward,
     },
 };
 use actors::{credentials::identity::Credential, overload::Verdict};
 use cluster::stable_hash;
 use config::{Importance, LimitMode};
+use live::snapshot::LiveService;
+use protocol::caller_address::address_key;
 use std::{sync::Arc, time::Duration};
 
 /// The largest `Retry-After` for a request that is refused for overload, in seconds. The value
@@ -53,7 +51,7 @@ pub trait OverloadHooks: RequestFacts {
 
 /// Makes the overload check for a request that the cache cannot answer. At admission it was put
 /// off, because a hit costs the service nothing.
-pub(in crate::request) fn check_before_fetch(
+pub(crate) fn check_before_fetch(
     forward: &PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,
     hooks: &mut impl OverloadHooks,
@@ -72,7 +70,7 @@ pub(in crate::request) fn check_before_fetch(
 }
 
 /// Refuses a request for which the service has no room, unless its `overload` is in shadow mode.
-pub(in crate::request) fn decide(
+pub(crate) fn decide(
     service: &Arc<LiveService>,
     request: &KeyInputs<'_>,
     hooks: &mut impl OverloadHooks,
@@ -98,7 +96,7 @@ pub(in crate::request) fn decide(
     }
 }
 
-pub(in crate::request) fn retry_after(random: u64) -> Duration {
+pub(crate) fn retry_after(random: u64) -> Duration {
     Duration::from_secs(1 + random % RETRY_AFTER_MAX)
 }
 

@@ -1,33 +1,31 @@
 //! Sends a request that the node originates, as a gRPC call where its service needs one.
 
 use super::grpc_call;
-use crate::{
-    live::snapshot::Snapshot,
-    request::{
-        environment::RequestEnvironment,
-        rejection::Rejection,
-        send::{
-            forward::{self, ForwardContext},
-            outgoing::OwnRequest,
-        },
-        state::{
-            prepared::Outgoing,
-            response_body::{ResponseBody, translated_body::CallContext},
-            upstream_request::UpstreamRequest,
-        },
+use crate::request::{
+    environment::RequestEnvironment,
+    rejection::Rejection,
+    send::{
+        forward::{self, ForwardContext},
+        outgoing::OwnRequest,
     },
-    telemetry::{
-        outcomes::{Outcome, Unserved},
-        request_id::RequestId,
+    state::{
+        prepared::Outgoing,
+        response_body::{ResponseBody, translated_body::CallContext},
+        upstream_request::UpstreamRequest,
     },
 };
 use api::outcomes::Reason;
 use http::{Extensions, Response, StatusCode, uri::PathAndQuery};
+use live::snapshot::Snapshot;
+use telemetry::{
+    outcomes::{Outcome, Unserved},
+    request_id::RequestId,
+};
 
 impl Outgoing<'_> {
     /// Sends a request of the node's own. A service with `grpc` gets it as a gRPC call, whose
     /// response is translated back.
-    pub(in crate::request) async fn send(
+    pub(crate) async fn send(
         &self,
         own: OwnRequest<'_>,
         of_request: (&Snapshot, &RequestId),
@@ -37,7 +35,7 @@ impl Outgoing<'_> {
     }
 
     /// Like [`Self::send`], for the result of [`Self::build`].
-    pub(in crate::request) async fn send_built(
+    pub(crate) async fn send_built(
         &self,
         mut request: UpstreamRequest,
         (snapshot, request_id): (&Snapshot, &RequestId),
@@ -61,7 +59,7 @@ impl Outgoing<'_> {
 
     /// Counts the outcome of such a request in the service's statistics. `what` names the request
     /// for operators.
-    pub(in crate::request) fn count_outcome(
+    pub(crate) fn count_outcome(
         &self,
         what: &str,
         path: &PathAndQuery,

@@ -13,7 +13,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 /// The referrer policy is in a `meta` element as well as in a header. A route may replace the
 /// header with `no-referrer`, and browsers would then post the page's forms without the `Origin`
 /// that shoal checks.
-pub(in crate::request) fn plain_page(
+pub(crate) fn plain_page(
     status: StatusCode,
     title: &str,
     content: &str,
@@ -59,7 +59,7 @@ pub(in crate::request) fn plain_page(
 }
 
 impl LoginRefusal {
-    pub(in crate::request) fn page(self, context: &RequestContext) -> Response<ResponseBody> {
+    pub(crate) fn page(self, context: &RequestContext) -> Response<ResponseBody> {
         let RejectionKind { status, code, .. } = self.kind();
         let detail = self.detail();
         let rules = context.report.rules.as_ref();
@@ -88,7 +88,7 @@ impl LoginRefusal {
 }
 
 /// Returns the paragraph with what a user has to tell an operator, as HTML.
-pub(in crate::request) fn help_line(code: ErrorCode, context: &RequestContext) -> String {
+pub(crate) fn help_line(code: ErrorCode, context: &RequestContext) -> String {
     // The id is escaped, because a proxy in front may have taken it from the caller.
     let id = percent::encode(context.request_id().as_str());
     format!(
@@ -98,7 +98,7 @@ pub(in crate::request) fn help_line(code: ErrorCode, context: &RequestContext) -
 
 /// Builds the page for a step of a login or logout that has succeeded. `title` and `content` are
 /// HTML.
-pub(in crate::request) fn notice_page(
+pub(crate) fn notice_page(
     title: &str,
     content: &str,
     context: &RequestContext,
@@ -108,7 +108,7 @@ pub(in crate::request) fn notice_page(
 
 /// Builds the response to a logout that a script, rather than a browser's navigation, has asked
 /// for.
-pub(in crate::request) fn signed_out() -> Response<ResponseBody> {
+pub(crate) fn signed_out() -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response

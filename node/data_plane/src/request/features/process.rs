@@ -14,44 +14,42 @@ mod connection;
 mod error;
 mod ext_proc;
 
-pub(in crate::request) use changes::{ProcessedHeaders, ProcessedPath};
+pub(crate) use changes::{ProcessedHeaders, ProcessedPath};
 
 use self::{changes::ShownRequest, error::ProcessorError, ext_proc::Stream};
 use super::{bodies, whole_response::Awaited};
-use crate::{
-    live::{auth::RefusedResponse, snapshot::LiveProcessor},
-    protocol::{head_checks, incoming_body::IncomingBody},
-    request::{
-        rejection::{Rejection, call_error::ImmediateStatus},
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            prepared::Replaced,
-            response_body::ResponseBody,
-        },
-        values::credentials::remove_credentials,
+use crate::request::{
+    rejection::{Rejection, call_error::ImmediateStatus},
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        prepared::Replaced,
+        response_body::ResponseBody,
     },
-    telemetry::rule_notes::ProcessorResult,
+    values::credentials::remove_credentials,
 };
 use bytes::Bytes;
 use config::{ProcessorConfig, ProcessorFailure, ProcessorProtocol, ShownPart, WHOLE_BODY_MAX};
 use http::{Response, header, request::Parts};
 use http_body::Body as _;
+use live::{auth::RefusedResponse, snapshot::LiveProcessor};
+use protocol::{head_checks, incoming_body::IncomingBody};
 use std::sync::Arc;
+use telemetry::rule_notes::ProcessorResult;
 
 /// The open gRPC streams to those external processors of a request that wait to be shown its
 /// response.
 #[derive(Default)]
-pub(in crate::request) struct OpenStreams(Vec<Stream>);
+pub(crate) struct OpenStreams(Vec<Stream>);
 
 impl OpenStreams {
-    pub(in crate::request) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Whether any external processor wants the response body. Processors in shadow mode are
     /// ignored, so that they do not affect the request to the endpoint.
-    pub(in crate::request) fn want_body(&self) -> bool {
+    pub(crate) fn want_body(&self) -> bool {
         self.0
             .iter()
             .any(|stream| stream.wants_response_body() && !stream.processor().config.is_shadow())
@@ -130,7 +128,7 @@ impl RequestInProcess<'_, '_> {
 
 /// Passes a request through the route's processors. The streams of those that also want the
 /// response are left in `awaited`.
-pub(in crate::request) async fn request(
+pub(crate) async fn request(
     awaited: &mut Option<Box<Awaited>>,
     admitted: &mut AdmittedRequest<'_>,
     parts: &mut Parts,
@@ -193,7 +191,7 @@ pub(in crate::request) async fn request(
 }
 
 /// Passes a response through the processors that wait for it, the last one first.
-pub(in crate::request) async fn response(
+pub(crate) async fn response(
     open: OpenStreams,
     response: &mut Response<ResponseBody>,
     admitted: &AdmittedRequest<'_>,

@@ -1,14 +1,13 @@
 //! Decides whether a request is stored in its route's queue.
 
-use crate::live::snapshot::LiveRoute;
 use config::Enqueue;
 use http::{HeaderMap, HeaderName, header};
+use live::snapshot::LiveRoute;
 
-pub(in crate::request) const X_SHOAL_MESSAGE_ID: HeaderName =
-    HeaderName::from_static("x-shoal-message-id");
+pub(crate) const X_SHOAL_MESSAGE_ID: HeaderName = HeaderName::from_static("x-shoal-message-id");
 
 /// The headers of a queue's 202, 503 and status page that CORS exposes to pages of other origins.
-pub(in crate::request) const EXPOSED: [HeaderName; 3] =
+pub(crate) const EXPOSED: [HeaderName; 3] =
     [header::LOCATION, header::RETRY_AFTER, X_SHOAL_MESSAGE_ID];
 
 /// Returns the route's `enqueue` settings if this request is to be stored in a queue, which may
@@ -22,7 +21,7 @@ pub fn of<'a>(live: &'a LiveRoute, headers: &HeaderMap) -> Option<&'a Enqueue> {
 
 /// Whether the request has `Prefer: respond-async` (RFC 7240). Quoted text is skipped, so `note="a,
 /// respond-async"` does not count.
-pub(in crate::request) fn prefers_async(headers: &HeaderMap) -> bool {
+pub(crate) fn prefers_async(headers: &HeaderMap) -> bool {
     // Every second piece between quotation marks is outside them.
     let unquoted = headers
         .get_all("prefer")

@@ -1,16 +1,14 @@
 //! Builds the redirects that routes configure, and the redirects from HTTP to HTTPS.
 
-use crate::{
-    protocol::request_target::TargetError,
-    request::{
-        rejection::Rejection,
-        state::{head::CheckedRequest, response_body::ResponseBody},
-        values::template_context::render_path,
-    },
+use crate::request::{
+    rejection::Rejection,
+    state::{head::CheckedRequest, response_body::ResponseBody},
+    values::template_context::render_path,
 };
 use bytes::Bytes;
 use config::{ListenerConfig, PathTemplate, PathTemplatePart, RedirectAction, Route, percent};
 use http::{HeaderValue, Response, StatusCode, header};
+use protocol::request_target::TargetError;
 
 const NO_HOST: &str = "missing Host header, which is required to build the redirect URL";
 
@@ -136,7 +134,7 @@ pub(crate) fn to_https(
 
 /// Returns a path with exactly one leading slash. Browsers would take what follows two slashes, or
 /// a slash and a backslash, for a host.
-pub(in crate::request) fn with_one_slash(path: &str) -> String {
+pub(crate) fn with_one_slash(path: &str) -> String {
     format!("/{}", path.trim_start_matches(['/', '\\', '\t']))
 }
 
@@ -150,7 +148,7 @@ fn address(scheme: &str, host: &str, port: Option<u16>, path: &str) -> String {
 }
 
 /// The value of `Location`, with the caller's query if it is kept.
-pub(in crate::request) fn location_header(
+pub(crate) fn location_header(
     mut location: String,
     keep_query: bool,
     checked: &CheckedRequest<'_>,

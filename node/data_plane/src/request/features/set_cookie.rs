@@ -78,7 +78,7 @@ pub(super) fn edit_each(headers: &mut HeaderMap, edit: impl Fn(&mut SetCookie<'_
     }
 }
 
-pub(in crate::request) fn add_flags(headers: &mut HeaderMap, flags: &CookieFlags) {
+pub(crate) fn add_flags(headers: &mut HeaderMap, flags: &CookieFlags) {
     edit_each(headers, |cookie| {
         let is_excepted = flags
             .except

@@ -1,8 +1,9 @@
 //! Reads a short request body for a page that shoal serves itself.
 
-use crate::{protocol::incoming_body::IncomingBody, request::rejection::Rejection};
+use crate::request::rejection::Rejection;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use protocol::incoming_body::IncomingBody;
 use std::time::Duration;
 
 /// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than

@@ -1,41 +1,39 @@
 //! Asks a language model for the token usage of a streamed completion, so that limits can be
 //! charged with it. OpenAI's API reports it only if the request has the option
 //! `stream_options.include_usage`, and then in an additional event. shoal adds the option, and
-//! removes that event for a caller that has not asked for it. `crate::bodies::stream_usage` changes
+//! removes that event for a caller that has not asked for it. `::bodies::stream_usage` changes
 //! the bodies.
 
 use super::bodies;
-use crate::{
-    bodies::{
-        content_head::{self, ContentHead},
-        fault::BodyFault,
-        stream_usage::{OPTIONS, UsageFilter, asking_for_usage},
+use crate::request::{
+    rejection::Rejection,
+    send::forward,
+    state::{
+        admitted::ForwardTarget,
+        context::RequestContext,
+        head::CheckedRequest,
+        prepared::PreparedForward,
+        response_body::{Answer, ResponseBody},
+        upstream_request::{AttemptBody, UpstreamRequest},
     },
-    live::snapshot::{LiveRoute, LiveService},
-    protocol::incoming_body::IncomingBody,
-    request::{
-        rejection::Rejection,
-        send::forward,
-        state::{
-            admitted::ForwardTarget,
-            context::RequestContext,
-            head::CheckedRequest,
-            prepared::PreparedForward,
-            response_body::{Answer, ResponseBody},
-            upstream_request::{AttemptBody, UpstreamRequest},
-        },
-    },
+};
+use ::bodies::{
+    content_head::{self, ContentHead},
+    fault::BodyFault,
+    stream_usage::{OPTIONS, UsageFilter, asking_for_usage},
 };
 use config::{JsonPath, JsonStep, WHOLE_BODY_MAX};
 use http::{HeaderValue, Method, Response, header, uri::PathAndQuery};
 use http_body::Body as _;
+use live::snapshot::{LiveRoute, LiveService};
+use protocol::incoming_body::IncomingBody;
 
 /// A response extension: the response has usage that only shoal has asked for.
 #[derive(Clone)]
 struct UnaskedUsage;
 
 /// Whether the body of this request has to be read, because it may ask for a stream.
-pub(in crate::request) fn wants_body(
+pub(crate) fn wants_body(
     live: &LiveRoute,
     target: &ForwardTarget<'_>,
     method: &Method,
@@ -86,7 +84,7 @@ fn is_in_options(path: &JsonPath) -> bool {
 /// Forwards a request whose body is in memory, with the option added if it is for a stream. Some
 /// providers refuse the option with an error that does not name it. So after any 400 or 422, the
 /// request is sent again as the caller has written it.
-pub(in crate::request) async fn forward(
+pub(crate) async fn forward(
     prepared: &mut PreparedForward<'_>,
     checked: &CheckedRequest<'_>,
     context: &mut RequestContext,
@@ -150,7 +148,7 @@ async fn request_with_usage(
 /// Removes the usage event from a response if only shoal has asked for it. Call this after the cost
 /// meter has been attached to the body, which has to see the event.
 #[inline(never)]
-pub(in crate::request) fn hide(response: &mut Response<ResponseBody>) {
+pub(crate) fn hide(response: &mut Response<ResponseBody>) {
     if response.extensions_mut().remove::<UnaskedUsage>().is_some()
         && let head = ContentHead::of(response.headers())
         && &*head.media_type == "text/event-stream"

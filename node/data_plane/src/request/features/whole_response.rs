@@ -10,33 +10,31 @@ use super::{
     cache::{self, StoredBodyId},
     process::{self, OpenStreams},
 };
-use crate::{
-    bodies::{
-        content_head::{self, ContentHead},
-        entity_tags,
-        fault::BodyFault,
-    },
-    cache::conditions::{Conditions, Selection, is_of_bytes},
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest,
-            context::RequestContext,
-            prepared::PreparedAction,
-            response_body::{ResponseBody, relayed_body},
-        },
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest,
+        context::RequestContext,
+        prepared::PreparedAction,
+        response_body::{ResponseBody, relayed_body},
     },
 };
+use ::bodies::{
+    content_head::{self, ContentHead},
+    entity_tags,
+    fault::BodyFault,
+};
+use ::cache::conditions::{Conditions, Selection, is_of_bytes};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
+use live::snapshot::LiveRoute;
 
 /// The state that a route with external processors keeps from a request until its response: their
 /// open streams, and the caller's conditional headers.
 #[derive(Default)]
-pub(in crate::request) struct Awaited {
-    pub(in crate::request) streams: OpenStreams,
+pub(crate) struct Awaited {
+    pub(crate) streams: OpenStreams,
     /// The caller's conditional headers, such as `If-None-Match`. No endpoint, file or cache can
     /// evaluate them for a body that an external processor makes.
     conditions: Conditions,
@@ -44,9 +42,9 @@ pub(in crate::request) struct Awaited {
 
 /// A body that has been read completely, with its trailers.
 #[derive(Clone, Default)]
-pub(in crate::request) struct WholeBody {
-    pub(in crate::request) bytes: Bytes,
-    pub(in crate::request) trailers: Option<HeaderMap>,
+pub(crate) struct WholeBody {
+    pub(crate) bytes: Bytes,
+    pub(crate) trailers: Option<HeaderMap>,
 }
 
 /// A response extension with the checksum of a body that an external processor has changed, from
@@ -56,14 +54,14 @@ struct ProcessedBody(u32);
 
 /// Whether the route has processors or edits that may read a response body.
 #[inline(always)]
-pub(in crate::request) fn takes(live: &LiveRoute) -> bool {
+pub(crate) fn takes(live: &LiveRoute) -> bool {
     live.reads_responses
 }
 
 /// Prepares a request whose response body will be inspected or edited: asks for the whole body,
 /// uncompressed, and gives the caller's ETags the form that the endpoint, file or cache knows.
 #[inline(never)]
-pub(in crate::request) fn ask(
+pub(crate) fn ask(
     awaited: &mut Option<Box<Awaited>>,
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
@@ -115,7 +113,7 @@ pub(in crate::request) fn ask(
 }
 
 /// Passes a response to the processors and the edits, and updates its validators.
-pub(in crate::request) async fn finish(
+pub(crate) async fn finish(
     awaited: Option<Box<Awaited>>,
     response: &mut Response<ResponseBody>,
     admitted: &AdmittedRequest<'_>,
@@ -166,7 +164,7 @@ pub(in crate::request) async fn finish(
 }
 
 /// Whether a response has only some bytes of a body.
-pub(in crate::request) fn is_partial(response: &Response<ResponseBody>) -> bool {
+pub(crate) fn is_partial(response: &Response<ResponseBody>) -> bool {
     response.status() == StatusCode::PARTIAL_CONTENT
         && response
             .headers()
@@ -176,10 +174,7 @@ pub(in crate::request) fn is_partial(response: &Response<ResponseBody>) -> bool 
 
 /// Whether the response body is whole, uncompressed and of a known size within `size_max`, so that
 /// [`read`] would neither change nor refuse it.
-pub(in crate::request) fn is_readable_as_it_is(
-    response: &Response<ResponseBody>,
-    size_max: u64,
-) -> bool {
+pub(crate) fn is_readable_as_it_is(response: &Response<ResponseBody>, size_max: u64) -> bool {
     let head = ContentHead::of(response.headers());
     let is_small = response
         .body()
@@ -192,7 +187,7 @@ pub(in crate::request) fn is_readable_as_it_is(
 /// Reads and decompresses the response body for an external processor, and leaves it in the
 /// response. If that is not possible, the request fails, so that the caller never gets an
 /// uninspected body.
-pub(in crate::request) async fn read(
+pub(crate) async fn read(
     response: &mut Response<ResponseBody>,
     size_max: u64,
     context: &mut RequestContext,
@@ -232,7 +227,7 @@ pub(in crate::request) async fn read(
 }
 
 /// Changes the headers to describe a new, uncompressed body.
-pub(in crate::request) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
+pub(crate) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
     // A body with trailers gets no `Content-Length`, because HTTP/1 can send trailers only after
     // chunks.
     let announced_trailers = headers.remove(header::TRAILER);
@@ -249,7 +244,7 @@ pub(in crate::request) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
 
 /// Replaces the response body by the one that an external processor has made. The headers must
 /// already describe the new body.
-pub(in crate::request) fn replace(
+pub(crate) fn replace(
     response: &mut Response<ResponseBody>,
     body: WholeBody,
     context: &RequestContext,

@@ -2,24 +2,24 @@
 //! responses from shoal and from endpoints, and header edits are applied to shoal's own errors. The
 //! status code does not change.
 
-use crate::telemetry::metrics::Unrouted;
-use crate::{
-    cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
-    request::{
-        features::cache::StoredBodyId,
-        rejection::Rejection,
-        state::{context::RequestContext, response_body::ResponseBody},
-        values::template_context,
-    },
+use crate::request::{
+    features::cache::StoredBodyId,
+    rejection::Rejection,
+    state::{context::RequestContext, response_body::ResponseBody},
+    values::template_context,
 };
 use bytes::Bytes;
-use config::{ErrorPage, ErrorPages, HeaderEditValue, RequestVariable, ValueTemplatePart, percent};
-use config::{HeaderEdits, is_protected_header};
+use cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives};
+use config::{
+    ErrorPage, ErrorPages, HeaderEditValue, HeaderEdits, RequestVariable, ValueTemplatePart,
+    is_protected_header, percent,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
+use telemetry::metrics::Unrouted;
 
 /// Builds the response for a rejected request that is not gRPC, with the configured error page if
 /// there is one. A request without a route gets the pages of `[defaults]`.
-pub(in crate::request) fn rejection_response(
+pub(crate) fn rejection_response(
     rejection: Rejection,
     context: &RequestContext,
 ) -> Response<ResponseBody> {
@@ -50,7 +50,7 @@ pub(in crate::request) fn rejection_response(
 
 /// Applies the route's `response` header edits to an answer of shoal's own, if they have `always`.
 /// The request is gone by now, so most placeholders have no value.
-pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
+pub(crate) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
     let route = context.report.route.as_ref().map(|live| &live.route);
     let edits = match route {
         Some(route) if route.response.always == Some(true) => Some(&route.response.headers),
@@ -127,7 +127,7 @@ fn render_header(value: &HeaderEditValue, context: &RequestContext) -> Option<He
 
 /// Replaces the body of an error from an endpoint or an external authorization service by the
 /// configured page, if there is one.
-pub(in crate::request) fn replace_foreign(
+pub(crate) fn replace_foreign(
     response: &mut Response<ResponseBody>,
     pages: &ErrorPages,
     context: &RequestContext,
@@ -162,7 +162,7 @@ fn replace(
 }
 
 /// Replaces the body, and the headers that describe it.
-pub(in crate::request) fn put_body(
+pub(crate) fn put_body(
     response: &mut Response<ResponseBody>,
     content_type: HeaderValue,
     body: Bytes,

@@ -2,23 +2,21 @@
 //! ingress-nginx. If that fails, the original error response is sent.
 
 use super::error_pages;
-use crate::{
-    live::snapshot::LiveRoute,
-    request::{
-        send::{forward::ForwardContext, outgoing::OwnRequest},
-        state::{
-            admitted::AdmittedRequest, attempts::Attempts, context::RequestContext,
-            prepared::Outgoing, response_body::ResponseBody, upstream_request::AttemptBody,
-        },
+use crate::request::{
+    send::{forward::ForwardContext, outgoing::OwnRequest},
+    state::{
+        admitted::AdmittedRequest, attempts::Attempts, context::RequestContext, prepared::Outgoing,
+        response_body::ResponseBody, upstream_request::AttemptBody,
     },
-    telemetry::{otlp::CallPurpose, request_id::X_REQUEST_ID},
 };
 use actors::service::{EndpointFailure, choice::Affinity};
 use bytes::Bytes;
 use config::{ErrorService, Way};
 use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
+use live::snapshot::LiveRoute;
 use std::{sync::Arc, time::Duration};
+use telemetry::{otlp::CallPurpose, request_id::X_REQUEST_ID};
 use tokio::time::timeout;
 
 const PAGE_BYTES_MAX: usize = 256 << 10;
@@ -61,7 +59,7 @@ fn service_of(live: &LiveRoute) -> Option<&ErrorService> {
 
 /// Saves the caller's headers if the route has an error page service.
 #[inline(always)]
-pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, parts: &mut Parts) {
+pub(crate) fn begin(admitted: &AdmittedRequest<'_>, parts: &mut Parts) {
     if admitted.live_route.adapts_responses && service_of(admitted.live_route).is_some() {
         let headers = CallerHeaders::of(parts);
         parts.extensions.insert(headers);
@@ -70,10 +68,7 @@ pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, parts: &mut Part
 
 /// Whether [`replace`] may have a page for this response.
 #[inline(always)]
-pub(in crate::request) fn takes(
-    response: &Response<ResponseBody>,
-    context: &RequestContext,
-) -> bool {
+pub(crate) fn takes(response: &Response<ResponseBody>, context: &RequestContext) -> bool {
     response.status().as_u16() >= 400
         && !context.is_grpc
         && context
@@ -86,7 +81,7 @@ pub(in crate::request) fn takes(
 
 /// Replaces an error response by the service's page. `is_own` says that the error is shoal's, and
 /// not an endpoint's.
-pub(in crate::request) async fn replace(
+pub(crate) async fn replace(
     response: &mut Response<ResponseBody>,
     is_own: bool,
     parts: &mut Parts,

@@ -1,13 +1,11 @@
 //! Slows down callers that send many wrong API keys or passwords.
 
-use crate::{
-    live::auth::PasswordRefusal,
-    request::{
-        connection::ConnectionContext,
-        rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
-    },
+use crate::request::{
+    connection::ConnectionContext,
+    rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use actors::credentials::api_keys::KeyRefusal;
+use live::auth::PasswordRefusal;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 /// After this many unknown keys on one connection, each further one is answered after
@@ -15,14 +13,11 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 /// callers would wait.
 const WRONG_KEYS_MAX: u32 = 10;
 
-pub(in crate::request) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
 /// Counts a wrong API key or password on this connection. Returns whether there have been so many
 /// that the rejection is delayed to slow down guessing.
-pub(in crate::request) fn count_and_check(
-    rejection: &Rejection,
-    connection: &ConnectionContext,
-) -> bool {
+pub(crate) fn count_and_check(rejection: &Rejection, connection: &ConnectionContext) -> bool {
     let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else {
         return false;
     };

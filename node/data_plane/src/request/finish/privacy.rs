@@ -1,18 +1,16 @@
 //! Keeps responses for authenticated callers out of shared caches in front of shoal, such as CDNs,
 //! which do not authenticate requests.
 
-use crate::{
-    cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
-    live::snapshot::LiveRoute,
-    request::state::{
-        admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody,
-    },
+use crate::request::state::{
+    admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody,
 };
+use cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives};
 use config::{AuthRule, CacheSharing, Route};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
+use live::snapshot::LiveRoute;
 
 /// The CDN-specific caching headers, which take precedence over `Cache-Control` at a CDN.
-pub(in crate::request) const FOR_CDNS: [HeaderName; 5] = [
+pub(crate) const FOR_CDNS: [HeaderName; 5] = [
     CDN_CACHE_CONTROL,
     SURROGATE_CONTROL,
     HeaderName::from_static("x-accel-expires"),
@@ -23,7 +21,7 @@ pub(in crate::request) const FOR_CDNS: [HeaderName; 5] = [
 /// Marks a response for an authenticated caller as `Cache-Control: private`, unless the route or
 /// its endpoint says that it may be shared. Runs after the route's header edits.
 #[inline(never)]
-pub(in crate::request) fn mark(
+pub(crate) fn mark(
     response: &mut Response<ResponseBody>,
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
@@ -91,10 +89,7 @@ fn is_declared_shared(headers: &HeaderMap, live: &LiveRoute, context: &RequestCo
 
 /// Marks the response that an external processor has given to an authenticated caller as
 /// `Cache-Control: private`, unless it says `public`.
-pub(in crate::request) fn mark_answer_of_processor(
-    headers: &mut HeaderMap,
-    context: &RequestContext,
-) {
+pub(crate) fn mark_answer_of_processor(headers: &mut HeaderMap, context: &RequestContext) {
     if context.report.identity.is_none() || has_directive(headers, &["public"]) {
         return;
     }

@@ -3,10 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Adds the headers that inform callers about their API version to a response, whatever its status.
-pub(in crate::request) fn announce(
-    announcements: &[(HeaderName, HeaderValue)],
-    headers: &mut HeaderMap,
-) {
+pub(crate) fn announce(announcements: &[(HeaderName, HeaderValue)], headers: &mut HeaderMap) {
     for (name, value) in announcements {
         // These two are lists, to which the endpoint may have contributed.
         if *name == header::LINK || *name == header::VARY {

@@ -1,41 +1,39 @@
 //! Gets the response of one lookup, from the cache or from its service, and parses it.
 
 use super::request::Values;
-use crate::{
-    bodies::{
-        content_head::ContentHead,
-        fault::BodyFault,
-        looked_up::{LookedUp, LookupUse},
-        memory::ReservedMemory,
+use crate::request::{
+    features::{
+        bodies,
+        cache::{self, StoredBodyId},
+        overload, whole_response,
     },
-    cache::{
-        outcome::CacheResult,
-        store::{Item, looked_up_key},
+    rejection::{Rejection, ValueRefusal},
+    send::forward::ForwardContext,
+    state::{
+        admitted::AdmittedRequest,
+        context::RequestContext,
+        lookup_results::LookupValues,
+        prepared::{Outgoing, PreparedForward},
+        response_body::{ResponseBody, ResponseError},
     },
-    live::{auth::HeaderEdit, snapshot::LiveLookup},
-    request::{
-        features::{
-            bodies,
-            cache::{self, StoredBodyId},
-            overload, whole_response,
-        },
-        rejection::{Rejection, ValueRefusal},
-        send::forward::ForwardContext,
-        state::{
-            admitted::AdmittedRequest,
-            context::RequestContext,
-            lookup_results::LookupValues,
-            prepared::{Outgoing, PreparedForward},
-            response_body::{ResponseBody, ResponseError},
-        },
-    },
-    telemetry::rule_notes::LookupResult,
+};
+use ::bodies::{
+    content_head::ContentHead,
+    fault::BodyFault,
+    looked_up::{LookedUp, LookupUse},
+    memory::ReservedMemory,
+};
+use ::cache::{
+    outcome::CacheResult,
+    store::{Item, looked_up_key},
 };
 use actors::service::choice::Affinity;
 use bytes::Bytes;
 use config::{LookupConfig, ValueTemplatePart};
 use http::{HeaderMap, Response, StatusCode, header, request::Parts};
+use live::{auth::HeaderEdit, snapshot::LiveLookup};
 use std::{sync::Arc, time::Duration};
+use telemetry::rule_notes::LookupResult;
 use tokio::time::timeout;
 
 /// How much later than its attempts a lookup times out. They end first, so that a timeout counts

@@ -2,25 +2,21 @@
 //! lookup names.
 
 use super::fetch::Failure;
-use crate::{
-    live::snapshot::LiveLookup,
-    outbound::added_headers::{AddedHeaders, CDN_LOOP},
-    protocol::request_target,
-    request::{
-        features::conditions::{Request, grpc_field},
-        rejection::{Rejection, ValueRefusal},
-        send::outgoing::OwnRequest,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, upstream_request::AttemptBody,
-        },
-        values::{caller_values, credentials::ServiceHeaders, template_context::TemplateContext},
-    },
+use crate::request::{
+    features::conditions::{Request, grpc_field},
+    rejection::{Rejection, ValueRefusal},
+    send::outgoing::OwnRequest,
+    state::{admitted::AdmittedRequest, context::RequestContext, upstream_request::AttemptBody},
+    values::{caller_values, credentials::ServiceHeaders, template_context::TemplateContext},
 };
 use config::{
     Expression, HeaderEditValue, Input, InputValue, PathTemplatePart, SentValue, ValueTemplate,
     ValueTemplatePart, percent,
 };
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use live::snapshot::LiveLookup;
+use outbound::added_headers::{AddedHeaders, CDN_LOOP};
+use protocol::request_target;
 use std::{borrow::Cow, sync::Arc};
 
 const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*;q=0.1");

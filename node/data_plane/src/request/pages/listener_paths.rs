@@ -5,45 +5,46 @@ mod envoy_decision;
 mod envoy_service;
 
 use super::token_service::{self, TokenRequest};
-use crate::{
-    live::status::NodeStatus,
-    protocol::{caller_address::Scheme, incoming_body::IncomingBody, request_target},
-    records::acme::{PendingChallenge, name_id},
-    request::{
-        admit::{
-            bans,
-            hooks::AuthHooks as _,
-            identify::{self, Identification},
-            mcp_login,
-        },
-        environment::RequestEnvironment,
-        features::{
-            caller_limits::{caller_limits, limits, page_response},
-            small_body::read_whole,
-        },
-        finish::own_answer,
-        rejection::{AuthenticationRejection, Rejection},
-        state::{
-            context::RequestContext,
-            early_answer::{HealthProbe, ListenerPath, TokenPath},
-            head::CheckedRequest,
-            response_body::ResponseBody,
-        },
+use crate::request::{
+    admit::{
+        bans,
+        hooks::AuthHooks as _,
+        identify::{self, Identification},
+        mcp_login,
     },
-    telemetry::metrics::{self, Unrouted},
-    usage::CallerPageError,
+    environment::RequestEnvironment,
+    features::{
+        caller_limits::{caller_limits, limits, page_response},
+        small_body::read_whole,
+    },
+    finish::own_answer,
+    rejection::{AuthenticationRejection, Rejection},
+    state::{
+        context::RequestContext,
+        early_answer::{HealthProbe, ListenerPath, TokenPath},
+        head::CheckedRequest,
+        response_body::ResponseBody,
+    },
+    values::caller::Caller,
 };
-use crate::{request::values::caller::Caller, telemetry::request_sample::ProviderAnswer};
 use actors::credentials::identity::{AccessDenial, Identity};
 use bytes::Bytes;
 use cluster::offload;
 use config::ACME_CHALLENGE_PATH;
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use live::status::NodeStatus;
+use protocol::{caller_address::Scheme, incoming_body::IncomingBody, request_target};
+use records::acme::{PendingChallenge, name_id};
 use std::{
     iter,
     sync::{Arc, OnceLock},
     time::Duration,
 };
+use telemetry::{
+    metrics::{self, Unrouted},
+    request_sample::ProviderAnswer,
+};
+use usage::CallerPageError;
 
 pub(super) async fn serve_page(
     page: ListenerPath,

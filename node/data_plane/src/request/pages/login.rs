@@ -6,35 +6,33 @@
 
 mod logout;
 
-use crate::{
-    live::{
-        auth::{GrantError, LiveLogin},
-        snapshot::UsedLogin,
+use crate::request::{
+    features::{
+        login::{cookies::NO_KEYRING, refusal_page::start_link},
+        overload::pressure,
+        redirect,
     },
-    outbound::{Outbound, upstream_credentials::form},
-    protocol::{incoming_body::IncomingBody, request_target::query_values},
-    request::{
-        features::{
-            login::{cookies::NO_KEYRING, refusal_page::start_link},
-            overload::pressure,
-            redirect,
-        },
-        finish,
-        rejection::{LoginRefusal, Rejection},
-        state::{
-            context::RequestContext,
-            login_visit::{LoginPath, LoginVisit},
-            response_body::ResponseBody,
-        },
-        values::limit_keys::only_value,
+    finish,
+    rejection::{LoginRefusal, Rejection},
+    state::{
+        context::RequestContext,
+        login_visit::{LoginPath, LoginVisit},
+        response_body::ResponseBody,
     },
-    telemetry::metrics::Unrouted,
+    values::limit_keys::only_value,
 };
 use actors::credentials::session::{
     Browser, CallbackStep, Grant, PendingLogin, Session, SessionSeal,
 };
 use config::{Importance, LoginPolicy, TokenIssuer, unix_seconds};
 use http::{HeaderValue, Method, Response, header};
+use live::{
+    auth::{GrantError, LiveLogin},
+    snapshot::UsedLogin,
+};
+use outbound::{Outbound, upstream_credentials::form};
+use protocol::{incoming_body::IncomingBody, request_target::query_values};
+use telemetry::metrics::Unrouted;
 
 /// A failed step of a login: what the user is shown, and the reason for operators.
 struct Failure(LoginRefusal, String);

@@ -15,11 +15,7 @@ use self::{
     form::Form,
     oauth_error::{OAuthError, OAuthErrorKind},
 };
-use crate::{
-    records::{RecordWriteError, passwords::PasswordError},
-    request::{environment::page_resources::TokenService, state::early_answer::TokenPath},
-    telemetry::metrics::TOKEN_REQUESTS,
-};
+use crate::request::{environment::page_resources::TokenService, state::early_answer::TokenPath};
 use actors::credentials::{
     identity::{Client, Credential, Identity},
     issued_tokens::{SignedToken, TokenContent},
@@ -31,12 +27,14 @@ use cluster::{
 };
 use config::{JWKS_PATH, TokensConfig};
 use http::{HeaderMap, HeaderValue, Method, Response, header};
+use records::{RecordWriteError, passwords::PasswordError};
 use serde_json::{Map, Value, json};
 use std::{
     net::IpAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
+use telemetry::metrics::TOKEN_REQUESTS;
 
 /// The largest request body that the token service accepts, in bytes.
 pub(crate) const BODY_MAX: usize = 16 << 10;

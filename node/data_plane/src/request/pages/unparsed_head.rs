@@ -1,15 +1,13 @@
 //! Refuses a request whose head could not be parsed.
 
-use crate::{
-    request::{
-        connection::ConnectionContext,
-        rejection::Rejection,
-        state::{context::RequestContext, response_body::ResponseBody},
-    },
-    telemetry::unreadable_requests::UnreadableCause,
+use crate::request::{
+    connection::ConnectionContext,
+    rejection::Rejection,
+    state::{context::RequestContext, response_body::ResponseBody},
 };
 use http::{HeaderValue, Response, header, request::Parts};
 use std::{borrow::Cow, sync::Arc};
+use telemetry::unreadable_requests::UnreadableCause;
 
 /// Builds the rejection of a request whose head could not be parsed. `request` stands in for the
 /// one that could not be parsed, and the log names the real cause.

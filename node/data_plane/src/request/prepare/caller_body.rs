@@ -1,19 +1,17 @@
 //! Reads or discards a request body that is not streamed to an endpoint.
 
-use crate::{
-    protocol::incoming_body::IncomingBody,
-    request::{
-        connection::ConnectionContext,
-        rejection::Rejection,
-        state::{
-            admitted::{Admission, AdmittedRequest},
-            context::RequestContext,
-        },
+use crate::request::{
+    connection::ConnectionContext,
+    rejection::Rejection,
+    state::{
+        admitted::{Admission, AdmittedRequest},
+        context::RequestContext,
     },
 };
 use bytes::Bytes;
 use http::{Version, header, request::Parts};
 use http_body::Body as _;
+use protocol::incoming_body::IncomingBody;
 use std::{future::poll_fn, pin::Pin, time::Duration};
 
 /// How much of an unneeded body is read and discarded, so that the connection can carry another
@@ -25,7 +23,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the request has a body that nothing is going to read.
 #[inline]
-pub(in crate::request) fn is_unneeded(body: &IncomingBody, admission: &Admission<'_>) -> bool {
+pub(crate) fn is_unneeded(body: &IncomingBody, admission: &Admission<'_>) -> bool {
     if body.is_end_stream() {
         return false;
     }
@@ -38,11 +36,7 @@ pub(in crate::request) fn is_unneeded(body: &IncomingBody, admission: &Admission
 
 /// Reads and discards an unneeded request body if that lets an HTTP/1 connection carry another
 /// request. Otherwise notes that the body is unread.
-pub(in crate::request) async fn discard(
-    body: &mut IncomingBody,
-    parts: &Parts,
-    context: &mut RequestContext,
-) {
+pub(crate) async fn discard(body: &mut IncomingBody, parts: &Parts, context: &mut RequestContext) {
     if matches!(body, IncomingBody::Whole(_)) {
         *body = IncomingBody::Empty;
         return;
@@ -84,7 +78,7 @@ async fn try_read_to_end(body: &mut IncomingBody) -> bool {
 /// Whether an HTTP/2 request has `Content-Length: 0` but has not ended its stream, on a route whose
 /// action reads the body.
 #[inline]
-pub(in crate::request) fn is_declared_empty(
+pub(crate) fn is_declared_empty(
     body: &IncomingBody,
     parts: &Parts,
     admitted: &AdmittedRequest<'_>,
@@ -100,7 +94,7 @@ pub(in crate::request) fn is_declared_empty(
 
 /// Waits for the end of an HTTP/2 stream with `Content-Length: 0`, and refuses the request if data
 /// follows. An HTTP/1.1 endpoint would parse such data as another request.
-pub(in crate::request) async fn confirm_empty(
+pub(crate) async fn confirm_empty(
     body: &mut IncomingBody,
     connection: &ConnectionContext,
 ) -> Result<(), Rejection> {

@@ -7,26 +7,24 @@
 mod body;
 
 use self::body::{BegunBody, StoredBody};
-use crate::{
-    bodies::fault::BodyFault,
-    outbound::request_body::UploadBody,
-    protocol::incoming_body::IncomingBody,
-    request::{
-        environment::upload_storage::{StorageError, UploadFile},
-        rejection::Rejection,
-        send::upload,
-        state::{
-            admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
-            context::RequestContext,
-        },
+use crate::request::{
+    environment::upload_storage::{StorageError, UploadFile},
+    rejection::Rejection,
+    send::upload,
+    state::{
+        admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
+        context::RequestContext,
     },
-    telemetry::{hints::Hint, metrics::BUFFERED_UPLOADS, problems::requests::Symptom},
 };
+use bodies::fault::BodyFault;
 use bytes::Bytes;
 use config::Route;
 use http::{HeaderMap, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use outbound::request_body::UploadBody;
+use protocol::incoming_body::IncomingBody;
+use telemetry::{hints::Hint, metrics::BUFFERED_UPLOADS, problems::requests::Symptom};
 
 /// The largest body that stays in memory, and the size of the pieces in which a larger one is
 /// written and read.
@@ -45,7 +43,7 @@ pub fn is_buffered(route: &Route, target: &ForwardTarget<'_>, headers: &HeaderMa
 }
 
 /// Replaces `body` by a copy that has been received in full, and declares its length.
-pub(in crate::request) async fn buffer(
+pub(crate) async fn buffer(
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
     body: &mut IncomingBody,

@@ -1,24 +1,22 @@
 //! Builds the upstream request headers from the caller's headers in two steps: shoal's own removals
 //! and additions, then the configured edits. `shoal explain` runs the same steps as a real request.
 
-use crate::{
-    live::snapshot::LiveRoute,
-    outbound::added_headers::{AddedHeaders, added_names},
-    protocol::head_checks,
-    request::{
-        features::process::ProcessedHeaders,
-        state::{admitted::ForwardTarget, head::CheckedRequest},
-        values::{
-            credentials::{ServiceHeaders, remove_credentials},
-            template_context::TemplateContext,
-            transform::{self, own_via},
-        },
+use crate::request::{
+    features::process::ProcessedHeaders,
+    state::{admitted::ForwardTarget, head::CheckedRequest},
+    values::{
+        credentials::{ServiceHeaders, remove_credentials},
+        template_context::TemplateContext,
+        transform::{self, own_via},
     },
-    telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
 use actors::credentials::{api_keys::ApiKeyRegistry, identity::Identity};
 use config::{HeaderEdits, IdentityHeaders};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts};
+use live::snapshot::LiveRoute;
+use outbound::added_headers::{AddedHeaders, added_names};
+use protocol::head_checks;
+use telemetry::request_id::{RequestId, X_REQUEST_ID};
 
 /// What decides the headers of an upstream request.
 #[derive(Clone, Copy)]

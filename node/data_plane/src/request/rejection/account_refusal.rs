@@ -1,6 +1,6 @@
 //! The errors of a route with `account`, at which callers manage their own API keys.
 
-pub(crate) use crate::records::clients::accounts::AccountRefusal;
+pub(crate) use records::clients::accounts::AccountRefusal;
 
 use super::kinds::{GrpcCode, RejectionKind};
 use config::ErrorCode;
@@ -44,7 +44,7 @@ pub(super) fn kind(why: AccountRefusal) -> RejectionKind {
     }
 }
 
-pub(in crate::request) fn detail(why: AccountRefusal) -> &'static str {
+pub(crate) fn detail(why: AccountRefusal) -> &'static str {
     match why {
         AccountRefusal::BadBody => {
             "the body must be empty or contain only `name`, a single line of up to 64 \

@@ -4,7 +4,7 @@ use super::{
     Rejection,
     kinds::{GrpcCode, RejectionKind},
 };
-use crate::bodies::fault::{BodyFault, Violation};
+use bodies::fault::{BodyFault, Violation};
 use config::{ErrorCode, TemplateFailure};
 use http::StatusCode;
 

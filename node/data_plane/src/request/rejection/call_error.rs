@@ -2,11 +2,10 @@
 //! 9457).
 
 use super::Rejection;
-use crate::{
-    live::auth::RefusedResponse, protocol::transcoding::GrpcStatus,
-    telemetry::request_id::RequestId,
-};
+use live::auth::RefusedResponse;
 use proto::rpc_status::CallRejection;
+use telemetry::request_id::RequestId;
+use transcoding::GrpcStatus;
 
 /// The most bytes of an external processor's response body that become a gRPC status message. gRPC
 /// libraries refuse metadata over 8 KiB, and percent-encoding may turn one byte into three.
@@ -20,11 +19,7 @@ impl Rejection {
     }
 
     /// Like [`Self::call_status`], with another status message.
-    pub(in crate::request) fn status_with(
-        &self,
-        message: &str,
-        request_id: &RequestId,
-    ) -> GrpcStatus {
+    pub(crate) fn status_with(&self, message: &str, request_id: &RequestId) -> GrpcStatus {
         // A processor that answers by itself chooses both the status and the message.
         if let Self::Processor(response) = self
             && let Some(immediate) = ImmediateStatus::of(response)
@@ -48,16 +43,16 @@ impl Rejection {
 /// A response extension with the gRPC status and the `details` of an external processor's
 /// `ImmediateResponse`.
 #[derive(Clone)]
-pub(in crate::request) struct ImmediateStatus {
+pub(crate) struct ImmediateStatus {
     /// The gRPC status code for gRPC and Connect callers. They get the body of the processor's
     /// response as the status message.
-    pub(in crate::request) grpc: u32,
+    pub(crate) grpc: u32,
     /// The processor's `details`, for the access log.
-    pub(in crate::request) details: Option<String>,
+    pub(crate) details: Option<String>,
 }
 
 impl ImmediateStatus {
-    pub(in crate::request) fn of(response: &RefusedResponse) -> Option<&Self> {
+    pub(crate) fn of(response: &RefusedResponse) -> Option<&Self> {
         response.extensions().get()
     }
 }

@@ -1,8 +1,9 @@
 //! The extra JSON fields that an error response (RFC 9457) needs so that LLM and MCP clients show
 //! its text.
 
-use crate::{live::snapshot::LiveRoute, protocol::problem_document::ProblemValue};
 use config::{CostSource, ErrorCode};
+use live::snapshot::LiveRoute;
+use protocol::problem_document::ProblemValue;
 use serde_json::{Value, json};
 
 /// The JSON-RPC error code of a rejection. JSON-RPC leaves this code to servers.
@@ -13,14 +14,14 @@ const SERVER_ERROR: i32 = -32_000;
 pub(crate) struct McpRequestId(pub(crate) Value);
 
 /// The members that are added to a problem document for LLM or MCP clients.
-pub(in crate::request) struct ClientForm {
+pub(crate) struct ClientForm {
     members: Vec<(&'static str, Value)>,
     is_mcp: bool,
 }
 
 /// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its
 /// text. `None` for a route that has no such clients. `id` is the JSON-RPC id of an MCP call.
-pub(in crate::request) fn of(
+pub(crate) fn of(
     live: &LiveRoute,
     id: Option<&Value>,
     title: &str,
@@ -58,14 +59,14 @@ pub(in crate::request) fn of(
 }
 
 impl ClientForm {
-    pub(in crate::request) fn members(&self) -> impl Iterator<Item = (&str, ProblemValue<'_>)> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&str, ProblemValue<'_>)> {
         self.members
             .iter()
             .map(|(name, value)| (*name, ProblemValue::Json(value)))
     }
 
     /// Returns `application/json` for MCP clients, which read an error only from this type.
-    pub(in crate::request) fn content_type(&self) -> Option<&'static str> {
+    pub(crate) fn content_type(&self) -> Option<&'static str> {
         self.is_mcp.then_some("application/json")
     }
 }

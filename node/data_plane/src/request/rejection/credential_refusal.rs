@@ -2,13 +2,14 @@
 //! their metric labels.
 
 use super::{AuthenticationRejection, Rejection};
-use crate::{live::auth::PasswordRefusal, protocol::tls::ChainRefusal};
 use actors::credentials::{
     api_keys::KeyRefusal, certificate::CertificateRefusal, session::SessionFault,
     token_verifier::TokenRefusal, webhook::SignatureRefusal,
 };
 use http::HeaderValue;
+use live::auth::PasswordRefusal;
 use std::borrow::Cow;
+use tls::ChainRefusal;
 
 /// Why a caller's credential is not accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,7 +82,7 @@ impl CredentialRefusal {
         }
     }
 
-    pub(in crate::request) fn detail(&self) -> Cow<'static, str> {
+    pub(crate) fn detail(&self) -> Cow<'static, str> {
         let detail = match self {
             Self::Signature(why) => return why.caller_text().into(),
             Self::Key(KeyRefusal::Unknown) => "unknown API key",
@@ -112,7 +113,7 @@ impl CredentialRefusal {
 
 impl Rejection {
     #[cold]
-    pub(in crate::request) fn of_certificate(why: ChainRefusal) -> Self {
+    pub(crate) fn of_certificate(why: ChainRefusal) -> Self {
         let why = match why {
             ChainRefusal::Revoked => CertificateRefusal::Revoked,
             ChainRefusal::Expired => CertificateRefusal::Expired,
@@ -124,7 +125,7 @@ impl Rejection {
 
     /// Refuses a request whose credentials have ended while its body was being sent.
     #[cold]
-    pub(in crate::request) fn of_ended_access() -> Self {
+    pub(crate) fn of_ended_access() -> Self {
         Self::Unidentified(AuthenticationRejection {
             why: Some(CredentialRefusal::Ended),
             challenges: vec![HeaderValue::from_static("Bearer realm=\"shoal\"")],
@@ -133,7 +134,7 @@ impl Rejection {
 
     /// Refuses a caller whose credentials were accepted when its connection began.
     #[cold]
-    pub(in crate::request) fn of_open_connection(why: CredentialRefusal) -> Self {
+    pub(crate) fn of_open_connection(why: CredentialRefusal) -> Self {
         let challenges = vec![HeaderValue::from_static("Certificate realm=\"shoal\"")];
         Self::Unidentified(AuthenticationRejection {
             why: Some(why),

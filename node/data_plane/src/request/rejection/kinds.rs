@@ -4,12 +4,12 @@ use super::{
     AuthenticationRejection, Rejection, body_fault, credential_refusal::CredentialRefusal,
     queue_refusal,
 };
-use crate::protocol::transcoding::CallRefusal;
 use actors::credentials::{
     identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal,
 };
 use config::ErrorCode;
 use http::StatusCode;
+use transcoding::CallRefusal;
 
 /// The gRPC status codes that rejections use, with their numbers on the wire.
 #[derive(Clone, Copy)]
@@ -30,10 +30,10 @@ pub(super) enum GrpcCode {
 }
 
 /// What all rejections for one reason have in common.
-pub(in crate::request) struct RejectionKind {
-    pub(in crate::request) status: StatusCode,
-    pub(in crate::request) code: ErrorCode,
-    pub(in crate::request) title: &'static str,
+pub(crate) struct RejectionKind {
+    pub(crate) status: StatusCode,
+    pub(crate) code: ErrorCode,
+    pub(crate) title: &'static str,
     /// The number of the [`GrpcCode`] that gRPC callers get in place of `status`.
     pub(super) grpc: u8,
 }
@@ -56,7 +56,7 @@ impl RejectionKind {
 
 impl Rejection {
     /// Returns the status, error code and title of this rejection.
-    pub(in crate::request) fn shape(&self) -> RejectionKind {
+    pub(crate) fn shape(&self) -> RejectionKind {
         match self {
             Self::BadRequest(_) | Self::Underscore(_) => RejectionKind::new(
                 StatusCode::BAD_REQUEST,

@@ -1,8 +1,8 @@
 //! The response headers that tell a caller the state of its rate limits.
 
-use crate::protocol::field_values::{number_value, seconds_rounded_up};
 use config::unix_time;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use protocol::field_values::{number_value, seconds_rounded_up};
 use std::time::{Duration, SystemTime};
 
 static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
@@ -15,21 +15,21 @@ static X_RATELIMIT_RESET: HeaderName = HeaderName::from_static("x-ratelimit-rese
 #[derive(Clone, Debug)]
 pub(crate) struct RateLimitFields {
     /// The values of `RateLimit-Policy` and `RateLimit`.
-    pub(in crate::request) standard: Option<(HeaderValue, HeaderValue)>,
-    pub(in crate::request) legacy: Option<LegacyFields>,
+    pub(crate) standard: Option<(HeaderValue, HeaderValue)>,
+    pub(crate) legacy: Option<LegacyFields>,
     /// The headers that the Kong gateway would send, for callers that rely on them.
-    pub(in crate::request) kong: Vec<(HeaderName, u64)>,
+    pub(crate) kong: Vec<(HeaderName, u64)>,
 }
 
 /// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, of the limit with the least left.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::request) struct LegacyFields {
+pub(crate) struct LegacyFields {
     /// Whether the reset is a Unix time rather than a number of seconds from now.
-    pub(in crate::request) epoch: bool,
-    pub(in crate::request) limit: u64,
-    pub(in crate::request) remaining: u64,
+    pub(crate) epoch: bool,
+    pub(crate) limit: u64,
+    pub(crate) remaining: u64,
     /// How long until the rate limit has more permits for the caller.
-    pub(in crate::request) wait: Duration,
+    pub(crate) wait: Duration,
 }
 
 impl RateLimitFields {

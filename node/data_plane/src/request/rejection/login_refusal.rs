@@ -17,7 +17,7 @@ pub enum LoginRefusal {
 }
 
 impl LoginRefusal {
-    pub(in crate::request) fn kind(self) -> RejectionKind {
+    pub(crate) fn kind(self) -> RejectionKind {
         match self {
             Self::Invalid => RejectionKind::new(
                 StatusCode::BAD_REQUEST,
@@ -46,7 +46,7 @@ impl LoginRefusal {
         }
     }
 
-    pub(in crate::request) fn detail(self) -> &'static str {
+    pub(crate) fn detail(self) -> &'static str {
         match self {
             Self::Invalid => {
                 "The login could not be completed. Allow cookies for this site, and try again."

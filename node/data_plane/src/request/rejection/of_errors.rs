@@ -1,12 +1,12 @@
 //! Turns the errors of other modules into rejections.
 
 use super::{Rejection, path_refusal::PathRefusal};
-use crate::protocol::{
+use actors::service::BreakerRefusal;
+use http::HeaderMap;
+use protocol::{
     head_checks::{self, RequestHeadError},
     request_target::TargetError,
 };
-use actors::service::BreakerRefusal;
-use http::HeaderMap;
 
 impl Rejection {
     /// Converts the error from checking a request head into a rejection. `headers` are those of the

@@ -5,7 +5,7 @@ use super::{
     Rejection,
     kinds::{GrpcCode, RejectionKind},
 };
-use crate::bodies::operation_name::UnclearBody;
+use bodies::operation_name::UnclearBody;
 use config::ErrorCode;
 use http::StatusCode;
 

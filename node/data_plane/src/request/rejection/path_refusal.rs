@@ -1,6 +1,6 @@
 //! Why the path of a request is refused.
 
-use crate::protocol::request_target::TargetError;
+use protocol::request_target::TargetError;
 
 #[derive(Clone, Debug)]
 pub enum PathRefusal {

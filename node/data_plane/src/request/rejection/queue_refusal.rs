@@ -5,9 +5,9 @@ use super::{
     Rejection,
     kinds::{GrpcCode, RejectionKind},
 };
-use crate::queues::QueueRefusal;
 use config::ErrorCode;
 use http::StatusCode;
+use queues::QueueRefusal;
 use std::time::Duration;
 
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);

@@ -9,22 +9,20 @@
 //! The last bits of the number are a *tag*, a hash of the service's name. It keeps the caller on
 //! the same service where a route splits its traffic among several.
 
-use crate::{
-    cache::key::KeyWriter,
-    live::snapshot::{LiveForward, LiveRoute, LiveService},
-    protocol::caller_address::Scheme,
-    request::{
-        state::{
-            admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
-            context::RequestContext,
-            prepared::PreparedForward,
-        },
-        values::cookies::cookies,
+use crate::request::{
+    state::{
+        admitted::{AdmittedRequest, ForwardTarget, ResolvedAction},
+        context::RequestContext,
+        prepared::PreparedForward,
     },
+    values::cookies::cookies,
 };
 use actors::service::choice::Affinity;
+use cache::key::KeyWriter;
 use config::BalancePolicy;
 use http::{HeaderMap, HeaderValue, header};
+use live::snapshot::{LiveForward, LiveRoute, LiveService};
+use protocol::caller_address::Scheme;
 use std::sync::Arc;
 
 /// The most cookies of one name that are read. A browser also sends those that other services have
@@ -57,7 +55,7 @@ fn read(headers: &HeaderMap, name: &str) -> impl Iterator<Item = AffinityCookie>
 }
 
 /// Returns the mark by which a cookie names this endpoint.
-pub(in crate::request) fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
+pub(crate) fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
     secret
         .clone()
         .add("endpoint cookie")
@@ -75,7 +73,7 @@ fn tagged(number: u64, service: &LiveService) -> u64 {
 /// Returns the number in the caller's session affinity cookie, or a new random one. In a traffic
 /// split, it is tagged with the service.
 #[cold]
-pub(in crate::request) fn number(
+pub(crate) fn number(
     headers: &HeaderMap,
     name: &str,
     service: &LiveService,
@@ -116,7 +114,7 @@ pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
 
 /// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who
 /// the caller is.
-pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
+pub(crate) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else {
         return false;
     };
@@ -132,7 +130,7 @@ pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) ->
 
 /// Returns the id of the endpoint that the caller's session affinity cookie points to.
 #[cold]
-pub(in crate::request) fn marked_endpoint(
+pub(crate) fn marked_endpoint(
     service: &LiveService,
     headers: &HeaderMap,
     secret: impl FnOnce() -> Option<KeyWriter>,
@@ -145,11 +143,7 @@ pub(in crate::request) fn marked_endpoint(
 }
 
 /// Returns the id of the service's endpoint that has this mark.
-pub(in crate::request) fn with_mark(
-    service: &LiveService,
-    wanted: u64,
-    secret: &KeyWriter,
-) -> Option<u64> {
+pub(crate) fn with_mark(service: &LiveService, wanted: u64, secret: &KeyWriter) -> Option<u64> {
     service
         .endpoints
         .load()
@@ -160,10 +154,7 @@ pub(in crate::request) fn with_mark(
 }
 
 /// The id of the endpoint that has answered.
-pub(in crate::request) fn answering_endpoint(
-    service: &LiveService,
-    context: &RequestContext,
-) -> Option<u64> {
+pub(crate) fn answering_endpoint(service: &LiveService, context: &RequestContext) -> Option<u64> {
     let attempt = context.attempts.last.as_ref()?;
     let endpoints = service.endpoints.load();
     endpoints
@@ -176,7 +167,7 @@ pub(in crate::request) fn answering_endpoint(
 
 /// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that
 /// has answered.
-pub(in crate::request) fn set(
+pub(crate) fn set(
     headers: &mut HeaderMap,
     forward: &PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,

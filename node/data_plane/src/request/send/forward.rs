@@ -13,7 +13,7 @@ mod grpc_timeout;
 mod load_sample;
 mod resend;
 mod retries;
-pub(in crate::request) mod tunnel;
+pub(crate) mod tunnel;
 
 use self::{
     attempt::Attempt,
@@ -21,35 +21,33 @@ use self::{
     load_sample::LoadSample,
     retries::{AfterFailure, Retries},
 };
-use crate::{
-    live::snapshot::LiveService,
-    outbound::{added_headers::AddedHeaders, upstream_credentials::TOKEN_WAIT},
-    protocol::incoming_body::InterimResponses,
-    request::{
-        connection::ConnectionContext,
-        rejection::Rejection,
-        state::{
-            attempts::Attempts,
-            caller_tokens::CallerTokens,
-            context::{RequestContext, RequestReport, added_headers, is_grpc},
-            head::CheckedRequest,
-            open_access::Acceptance,
-            prepared::{Outgoing, PreparedForward},
-            response_body::ResponseBody,
-            upstream_request::UpstreamRequest,
-        },
-        step::boxed_step,
+use crate::request::{
+    connection::ConnectionContext,
+    rejection::Rejection,
+    state::{
+        attempts::Attempts,
+        caller_tokens::CallerTokens,
+        context::{RequestContext, RequestReport, added_headers, is_grpc},
+        head::CheckedRequest,
+        open_access::Acceptance,
+        prepared::{Outgoing, PreparedForward},
+        response_body::ResponseBody,
+        upstream_request::UpstreamRequest,
     },
-    telemetry::{access_log::AttemptOutcome, traces::Trace},
+    step::boxed_step,
 };
 use actors::service::EndpointFailure;
 use cluster::World;
 use http::{Method, Response, Version};
+use live::snapshot::LiveService;
+use outbound::{added_headers::AddedHeaders, upstream_credentials::TOKEN_WAIT};
+use protocol::incoming_body::InterimResponses;
 use std::{
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
+use telemetry::{access_log::AttemptOutcome, traces::Trace};
 
 /// What forwarding needs to know of a request in addition to its content.
 pub(crate) struct ForwardContext<'a> {
@@ -240,7 +238,7 @@ async fn wait_before_retry(delay: Duration, context: &mut ForwardContext<'_>) {
 
 impl RequestContext {
     /// Lends out the parts of the context that [`tunnel::connect`] needs.
-    pub(in crate::request) fn for_tunnel(&mut self) -> ForwardContext<'_> {
+    pub(crate) fn for_tunnel(&mut self) -> ForwardContext<'_> {
         let (connection, report) = (&self.connection, &self.report);
         ForwardContext {
             started: report.started,
@@ -262,7 +260,7 @@ impl RequestContext {
     /// Lends out the parts of the context that [`forward`] needs, and notes a gRPC call for the
     /// trace.
     #[inline]
-    pub(in crate::request) fn for_forwarding(
+    pub(crate) fn for_forwarding(
         &mut self,
         prepared: &PreparedForward<'_>,
         checked: &CheckedRequest<'_>,

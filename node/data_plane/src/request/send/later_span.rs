@@ -2,35 +2,33 @@
 //! or a delivery from a queue. The request's context may be gone by then, so the trace is read from
 //! the headers of the call.
 
-use crate::{
-    request::environment::RequestEnvironment,
-    telemetry::{
-        otlp::{CallPurpose, CallSpan, SpanTime},
-        traces::{
-            SpanId, Trace,
-            propagation::{caller_decision, write_parent},
-        },
-    },
-};
+use crate::request::environment::RequestEnvironment;
 use http::{HeaderMap, StatusCode};
 use std::time::{Duration, Instant};
+use telemetry::{
+    otlp::{CallPurpose, CallSpan, SpanTime},
+    traces::{
+        SpanId, Trace,
+        propagation::{caller_decision, write_parent},
+    },
+};
 
 /// Spans are only begun for requests that are sampled.
 const IS_SAMPLED: bool = true;
 
 /// A span that is exported when it is dropped: as a failure, unless [`Self::end`] gave it a status.
-pub(in crate::request) struct LaterSpan<'a> {
+pub(crate) struct LaterSpan<'a> {
     environment: &'a RequestEnvironment,
     /// The trace, with the id of this span's parent as its `span_id`.
     parent: Trace,
-    pub(in crate::request) id: SpanId,
+    pub(crate) id: SpanId,
     started: Instant,
     call: CallSpan,
 }
 
 impl<'a> LaterSpan<'a> {
     /// Makes the new span the parent in `headers`. `None` if the request was not sampled.
-    pub(in crate::request) fn begin(
+    pub(crate) fn begin(
         purpose: CallPurpose,
         callee: &str,
         headers: &mut HeaderMap,
@@ -74,12 +72,12 @@ impl<'a> LaterSpan<'a> {
     }
 
     /// Puts the span below another parent than the one that its headers named.
-    pub(in crate::request) fn under(mut self, parent: SpanId) -> Self {
+    pub(crate) fn under(mut self, parent: SpanId) -> Self {
         self.parent.span_id = parent;
         self
     }
 
-    pub(in crate::request) fn end(mut self, status: StatusCode) {
+    pub(crate) fn end(mut self, status: StatusCode) {
         let has_failed = status.as_u16() >= 400;
         self.call.result = Some((status.as_str().to_string().into(), has_failed));
     }

@@ -1,31 +1,29 @@
 //! Builds the requests that the node itself originates: cache fetches, deliveries, copies, error
 //! pages and calls of processors.
 
-use crate::{
-    live::snapshot::LiveService,
-    request::state::{
-        prepared::Outgoing,
-        upstream_request::{AttemptBody, UpstreamRequest},
-    },
+use crate::request::state::{
+    prepared::Outgoing,
+    upstream_request::{AttemptBody, UpstreamRequest},
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, uri::PathAndQuery};
+use live::snapshot::LiveService;
 
 /// A request that the node originates.
-pub(in crate::request) struct OwnRequest<'a> {
-    pub(in crate::request) method: Method,
-    pub(in crate::request) path: PathAndQuery,
-    pub(in crate::request) raw_query: Option<Bytes>,
-    pub(in crate::request) headers: HeaderMap,
-    pub(in crate::request) body: AttemptBody,
+pub(crate) struct OwnRequest<'a> {
+    pub(crate) method: Method,
+    pub(crate) path: PathAndQuery,
+    pub(crate) raw_query: Option<Bytes>,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: AttemptBody,
     /// The service whose credentials are among the headers already.
-    pub(in crate::request) made_for: Option<&'a LiveService>,
+    pub(crate) made_for: Option<&'a LiveService>,
 }
 
 impl Outgoing<'_> {
     /// Builds the request for this destination. It gets the credentials of the destination's
     /// service, and loses those of another service that it was `made_for`.
-    pub(in crate::request) fn build(&self, own: OwnRequest<'_>) -> UpstreamRequest {
+    pub(crate) fn build(&self, own: OwnRequest<'_>) -> UpstreamRequest {
         let OwnRequest {
             method,
             path,

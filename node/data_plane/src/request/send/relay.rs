@@ -6,11 +6,12 @@
 //! A stream that was cut must not look complete. So a reset is passed on as a reset, and the end of
 //! a TLS connection without its closing alert as such an end.
 
-use crate::{protocol::stream_layers::transport, world::TunnelSocket};
 use bytes::{Buf as _, Bytes};
 use cluster::BoxStream;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use protocol::stream_layers::transport;
+use real_world::TunnelSocket;
 use std::{
     cell::Cell,
     io::{self, ErrorKind},

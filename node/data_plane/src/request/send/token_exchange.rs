@@ -8,23 +8,21 @@
 //! 3. `attach` adds the token when the request is sent. Only here does an outage of the issuer fail the
 //!    request. A fallback or a mirror gets its token here for the first time.
 
-use crate::{
-    live::snapshot::LiveService,
-    outbound::upstream_credentials::{
-        ExchangeContext, ExchangeError, Exchanged, Exchanger, SubjectToken, TOKEN_WAIT,
-    },
-    request::{
-        rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            caller_tokens::CallerTokens,
-            context::RequestContext,
-        },
+use crate::request::{
+    rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        caller_tokens::CallerTokens,
+        context::RequestContext,
     },
 };
 use actors::credentials::{forgotten::ForgottenAnswers, token_verifier::TokenRefusal};
 use config::CacheSharing;
 use http::{HeaderMap, HeaderValue, header};
+use live::snapshot::LiveService;
+use outbound::upstream_credentials::{
+    ExchangeContext, ExchangeError, Exchanged, Exchanger, SubjectToken, TOKEN_WAIT,
+};
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
@@ -43,7 +41,7 @@ pub struct ExchangeProspect {
 }
 
 /// Exchanges the caller's token for the service that admission has chosen, if that needs one.
-pub(in crate::request) async fn begin(
+pub(crate) async fn begin(
     admitted: &AdmittedRequest<'_>,
     may_be_cached: bool,
     context: &mut RequestContext,
@@ -92,7 +90,7 @@ fn time_for_issuer(total: Option<Duration>, context: &RequestContext) -> Duratio
 /// Exchanges the token of a request that the cache may answer, and refuses a caller that the issuer
 /// refuses. During an outage of the issuer the cache may still answer a token that the issuer has
 /// accepted before.
-pub(in crate::request) async fn before_cache(
+pub(crate) async fn before_cache(
     admitted: &AdmittedRequest<'_>,
     headers: &mut HeaderMap,
     context: &mut RequestContext,
@@ -175,7 +173,7 @@ pub(super) fn note_refusal(service: &LiveService, caller: &CallerTokens, sent: &
 }
 
 /// Picks the subject token for this service from the tokens that a caller has shown.
-pub(in crate::request) fn subject_for<'t>(
+pub(crate) fn subject_for<'t>(
     service: &LiveService,
     tokens: &'t [SubjectToken],
 ) -> Option<&'t SubjectToken> {

@@ -2,21 +2,19 @@
 //! timeout, or the caller's access has ended.
 
 use super::relay::Relay;
-use crate::{
-    live::drain::DrainStage,
-    outbound::{request_body::AccessEnd, upstream::Tunnel},
-    request::{
-        connection::ConnectionContext,
-        state::{attempts::InFlightGuard, context::RequestReport},
-    },
-    telemetry::usage_counts::UsingClient,
+use crate::request::{
+    connection::ConnectionContext,
+    state::{attempts::InFlightGuard, context::RequestReport},
 };
 use actors::credentials::identity::Identity;
 use bytes::Bytes;
 use config::RouteId;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use live::drain::DrainStage;
+use outbound::{request_body::AccessEnd, upstream::Tunnel};
 use std::{future::poll_fn, sync::Arc, time::Duration};
+use telemetry::usage_counts::UsingClient;
 use tokio::time::sleep;
 
 /// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's
@@ -42,7 +40,7 @@ impl TunnelCaller {
 
     /// Adds the bytes since the last call to the usage statistics, because a tunnel may stay open
     /// for days. Returns whether there were any.
-    pub(in crate::request) fn report_usage(&mut self, total: (u64, u64)) -> bool {
+    pub(crate) fn report_usage(&mut self, total: (u64, u64)) -> bool {
         let before = std::mem::replace(&mut self.reported, total);
         if total == before {
             return false;

@@ -1,17 +1,15 @@
 //! Applies the limits on size and pace to a request body.
 
-use crate::{
-    outbound::request_body::{LimitedUpload, UploadLimits, UploadStatus},
-    protocol::incoming_body::IncomingBody,
-    request::state::context::RequestContext,
-};
+use crate::request::state::context::RequestContext;
 use http_body::Body as _;
+use outbound::request_body::{LimitedUpload, UploadLimits, UploadStatus};
+use protocol::incoming_body::IncomingBody;
 use std::sync::Arc;
 
 /// Limits the size and the pace of a request body, and records its upload status in the request's
 /// context.
 #[inline]
-pub(in crate::request) fn limited_upload(
+pub(crate) fn limited_upload(
     body: IncomingBody,
     size_max: u64,
     context: &mut RequestContext,

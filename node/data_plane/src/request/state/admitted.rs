@@ -5,10 +5,10 @@ use super::{
     attempts::held_slots::HeldSlots, early_answer::EarlyAnswer, head::CheckedRequest,
     limit_result::LimitResult,
 };
-use crate::live::snapshot::{LiveDestination, LiveRoute};
 use actors::{credentials::identity::Identity, service::choice::Affinity};
 use config::{AccountPolicy, DirectResponse, RedirectAction};
 use http::{HeaderValue, uri::PathAndQuery};
+use live::snapshot::{LiveDestination, LiveRoute};
 use std::sync::Arc;
 
 /// A request that has passed the admission checks of its route, such as authentication and rate
@@ -44,7 +44,7 @@ pub enum ResolvedAction<'a> {
 pub struct ForwardTarget<'a> {
     pub to: &'a LiveDestination,
     /// The endpoint of the request's session, or the hash by which a hashing balancer chooses one.
-    pub(in crate::request) affinity: Affinity,
+    pub(crate) affinity: Affinity,
     /// The path and query that the endpoint receives.
     pub path: PathAndQuery,
 }
@@ -55,7 +55,7 @@ impl ResolvedAction<'_> {
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants
     )]
-    pub(in crate::request) fn reads_body(&self) -> bool {
+    pub(crate) fn reads_body(&self) -> bool {
         match self {
             Self::Forward(_) | Self::Account(_) => true,
             Self::Respond(_) | Self::Redirect(..) | Self::Files => false,

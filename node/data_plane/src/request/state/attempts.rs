@@ -1,28 +1,26 @@
 //! Tracks the upstream attempts of one request, and the permits and in-flight counts that they hold
 //! until the response has ended.
 
-pub(in crate::request) mod failure;
-pub(in crate::request) mod held_slots;
+pub(crate) mod failure;
+pub(crate) mod held_slots;
 
 use self::{failure::EndpointFault, held_slots::HeldSlots};
 use super::response_body::ResponseError;
-use crate::bodies::content_head::ContentHead;
-use crate::{
-    live::snapshot::LiveService,
-    outbound::{request_body::UploadStatus, upstream::Upstream},
-    telemetry::{
-        access_log::{AttemptOutcome, AttemptRecord},
-        metrics::RetryResult,
-        otlp::GrpcStatus,
-    },
-};
 use actors::service::{EndpointFailure, InFlightRequest, Permit};
+use bodies::content_head::ContentHead;
 use config::BodyFormat;
 use http::HeaderMap;
 use http::StatusCode;
+use live::snapshot::LiveService;
+use outbound::{request_body::UploadStatus, upstream::Upstream};
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
+};
+use telemetry::{
+    access_log::{AttemptOutcome, AttemptRecord},
+    metrics::RetryResult,
+    otlp::GrpcStatus,
 };
 
 /// The attempts of one request, and what the request holds while they last.
@@ -47,7 +45,7 @@ pub(crate) struct Attempts {
     /// Whether the last failed attempt was on a reused connection, which the endpoint has closed.
     pub(crate) has_lost_reused_connection: bool,
     /// Counts the request against the service's `max_requests`.
-    pub(in crate::request) permit: Option<Permit>,
+    pub(crate) permit: Option<Permit>,
     /// The slots that the request holds in its concurrency limits, also on a route that does not
     /// forward.
     pub(crate) slots: HeldSlots,
@@ -73,7 +71,7 @@ impl Attempts {
         attempts
     }
 
-    pub(in crate::request) fn may_retry(&self, retries_max: u32) -> bool {
+    pub(crate) fn may_retry(&self, retries_max: u32) -> bool {
         self.retries < retries_max && !self.is_single
     }
 

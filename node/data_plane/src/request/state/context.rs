@@ -2,7 +2,7 @@
 //! holds the data for logs and metrics, `tracing` that for traces, and `Attempts` tracks the
 //! upstream attempts.
 
-pub(in crate::request) mod report;
+pub(crate) mod report;
 mod tracing;
 
 pub(crate) use report::{RemainingLimit, RequestReport};
@@ -18,22 +18,20 @@ use super::{
     response_body::ResponseError,
     sampled::Sampled,
 };
-use crate::{
-    live::{auth::HeaderEdit, current_snapshot::RequestSnapshot, snapshot::LiveRoute},
-    outbound::{added_headers::AddedHeaders, request_body::UploadFailure},
-    protocol::{caller_address::Scheme, incoming_body::InterimResponses},
-    request::{connection::ConnectionContext, environment::RequestEnvironment, rejection},
-    telemetry::{request_id::RequestId, traces::Trace},
-};
+use crate::request::{connection::ConnectionContext, environment::RequestEnvironment, rejection};
 use actors::credentials::identity::Identity;
 use cluster::World;
 use config::ErrorCode;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, request::Parts};
+use live::{auth::HeaderEdit, current_snapshot::RequestSnapshot, snapshot::LiveRoute};
+use outbound::{added_headers::AddedHeaders, request_body::UploadFailure};
+use protocol::{caller_address::Scheme, incoming_body::InterimResponses};
 use std::time::Duration;
 use std::{
     sync::Arc,
     time::{Instant, SystemTime},
 };
+use telemetry::{request_id::RequestId, traces::Trace};
 
 /// The most characters that are kept of the reason why a login has failed.
 const LOGIN_NOTE_MAX: usize = 500;
@@ -52,15 +50,15 @@ pub struct RequestContext {
     pub(crate) attempts: Attempts,
     /// The cost still to be charged. `None` unless the request was admitted to a route whose
     /// responses report their cost.
-    pub(in crate::request) cost: Option<Box<PendingCost>>,
+    pub(crate) cost: Option<Box<PendingCost>>,
     /// Set for a write, that is, a request with a method such as `POST` or `DELETE`: the cached
     /// responses that it makes outdated. `None` once they are purged, and if there are none.
-    pub(in crate::request) write: Option<Box<PendingPurge>>,
+    pub(crate) write: Option<Box<PendingPurge>>,
     /// The request's entry in the sample of recent traffic, against which a configuration can be
     /// tried before it is applied. `None` if the request is not sampled.
-    pub(in crate::request) sampled: Option<Box<Sampled>>,
+    pub(crate) sampled: Option<Box<Sampled>>,
     /// Where interim (1xx) responses go, if the caller accepts any.
-    pub(in crate::request) interims: Option<Arc<InterimResponses>>,
+    pub(crate) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a gRPC call.
     pub(crate) is_grpc: bool,
     /// The request's `Origin` header, if the route has a CORS policy.
@@ -68,9 +66,9 @@ pub struct RequestContext {
     /// The `index` of the authentication provider that has accepted the caller.
     pub(crate) accepted_by: Option<u32>,
     /// All providers that have accepted the caller, on a route with a cache, a queue or `auth.all`.
-    pub(in crate::request) accepted_callers: Box<[AcceptedCaller]>,
+    pub(crate) accepted_callers: Box<[AcceptedCaller]>,
     /// The caller's tokens, for a service that needs one of them exchanged for its own.
-    pub(in crate::request) caller_tokens: Option<Arc<CallerTokens>>,
+    pub(crate) caller_tokens: Option<Arc<CallerTokens>>,
     /// Edits to the response headers that an external service or the browser login has asked for,
     /// such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
@@ -96,11 +94,7 @@ impl RequestContext {
 
     /// Returns the state for one lookup of this request. Lookups run at the same time, so each has
     /// attempts, deadlines and a cache result of its own.
-    pub(in crate::request) fn for_lookup(
-        &self,
-        route: &Arc<LiveRoute>,
-        request: &Parts,
-    ) -> Box<Self> {
+    pub(crate) fn for_lookup(&self, route: &Arc<LiveRoute>, request: &Parts) -> Box<Self> {
         let mut own = Self::uncounted(&self.connection, request, None);
         own.is_of_lookup = true;
         own.report.request_id = self.request_id().clone();
@@ -158,7 +152,7 @@ impl RequestContext {
         )
     }
 
-    pub(in crate::request) fn environment(&self) -> &RequestEnvironment {
+    pub(crate) fn environment(&self) -> &RequestEnvironment {
         &self.connection.environment
     }
 
@@ -189,7 +183,7 @@ impl RequestContext {
     /// Notes for operators why a login has failed, or a session was not refreshed. Part of the text
     /// may come from the issuer or the caller, so it is shortened and cleared of control
     /// characters.
-    pub(in crate::request) fn note_login(&mut self, why: String) {
+    pub(crate) fn note_login(&mut self, why: String) {
         let printable = why
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c })
@@ -203,15 +197,12 @@ impl RequestContext {
     }
 
     /// Returns the request's trace, or `None` if it is not propagated to endpoints.
-    pub(in crate::request) fn propagated_trace(&self) -> Option<&Trace> {
+    pub(crate) fn propagated_trace(&self) -> Option<&Trace> {
         self.report.propagated_trace()
     }
 
     /// Returns the headers that shoal adds to the upstream request.
-    pub(in crate::request) fn added_headers(
-        &self,
-        checked: &CheckedRequest<'_>,
-    ) -> AddedHeaders<'_> {
+    pub(crate) fn added_headers(&self, checked: &CheckedRequest<'_>) -> AddedHeaders<'_> {
         added_headers(&self.report, &self.connection, checked)
     }
 
@@ -389,7 +380,7 @@ impl Drop for RequestContext {
 }
 
 /// Does what [`RequestContext::added_headers`] does, but borrows only the parts that it reads.
-pub(in crate::request) fn added_headers<'a>(
+pub(crate) fn added_headers<'a>(
     report: &'a RequestReport,
     connection: &'a ConnectionContext,
     checked: &CheckedRequest<'_>,

@@ -40,7 +40,7 @@ impl EarlyAnswer<'_> {
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants
     )]
-    pub(in crate::request) fn reads_body(&self) -> bool {
+    pub(crate) fn reads_body(&self) -> bool {
         match self {
             Self::Page(page, _) => page.needs_body(),
             Self::Login(visit) => visit.needs_body(),
@@ -102,13 +102,13 @@ impl ListenerPath {
         is_served.then_some(page)
     }
 
-    pub(in crate::request) fn needs_body(self) -> bool {
+    pub(crate) fn needs_body(self) -> bool {
         self == Self::EnvoyLimits || matches!(self, Self::Token(page) if page.takes_form())
     }
 
     /// Whether an overloaded node refuses requests for this page. Envoy's rate limit call is not
     /// refused, because Envoy lets a request pass without a limit if that call fails.
-    pub(in crate::request) fn is_costly(self) -> bool {
+    pub(crate) fn is_costly(self) -> bool {
         matches!(self, Self::Token(page) if page.takes_form())
     }
 }

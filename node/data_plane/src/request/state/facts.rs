@@ -4,9 +4,11 @@
 //! own.
 
 use super::context::RequestContext;
-use crate::{cache::key::KeyWriter, live::snapshot::LiveService, telemetry::request_id::RequestId};
 use actors::credentials::api_keys::ApiKeyRegistry;
+use cache::key::KeyWriter;
+use live::snapshot::LiveService;
 use std::time::{Instant, SystemTime};
+use telemetry::request_id::RequestId;
 
 /// What most steps may read in addition to the request itself.
 pub trait RequestFacts {

@@ -2,11 +2,12 @@
 //! HTTP/2 frames. Messages are unchanged, and the trailers follow them as the last frame of the
 //! body. In the text variant, the body is base64-encoded.
 
-use crate::{protocol::grpc_prefix::GrpcPrefix, request::rejection::Rejection};
+use crate::request::rejection::Rejection;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, STANDARD_NO_PAD as UNPADDED};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use protocol::grpc_prefix::GrpcPrefix;
 
 /// The first byte of the frame with the trailers.
 const TRAILERS: u8 = 0x80;
@@ -15,7 +16,7 @@ const TRAILERS: u8 = 0x80;
 const UNAVAILABLE: &str = "14";
 
 /// The response headers with the status of a gRPC-Web call, which CORS has to expose to web pages.
-pub(in crate::request) const EXPOSED: [HeaderName; 3] = [
+pub(crate) const EXPOSED: [HeaderName; 3] = [
     HeaderName::from_static("grpc-status"),
     HeaderName::from_static("grpc-message"),
     HeaderName::from_static("grpc-status-details-bin"),
@@ -31,7 +32,7 @@ pub(crate) enum WebForm {
 impl WebForm {
     /// Reads the gRPC-Web encoding from `Content-Type`. `None` if the request is not a gRPC-Web
     /// call.
-    pub(in crate::request) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         let suffix = headers
             .get(header::CONTENT_TYPE)?
             .as_bytes()
@@ -45,7 +46,7 @@ impl WebForm {
         is_whole_name.then_some(form)
     }
 
-    pub(in crate::request) fn content_type(self) -> HeaderValue {
+    pub(crate) fn content_type(self) -> HeaderValue {
         HeaderValue::from_static(match self {
             Self::Binary => "application/grpc-web+proto",
             Self::Text => "application/grpc-web-text+proto",
@@ -53,7 +54,7 @@ impl WebForm {
     }
 
     /// Decodes a whole gRPC-Web request body into its gRPC messages.
-    pub(in crate::request) fn decode(self, body: Bytes) -> Result<Bytes, Rejection> {
+    pub(crate) fn decode(self, body: Bytes) -> Result<Bytes, Rejection> {
         match self {
             Self::Binary => Ok(body),
             Self::Text => {

@@ -1,21 +1,19 @@
 //! What is known of a request from its head, once that has been checked.
 
 use super::{login_visit::LoginCookies, lookup_results::LookupResults};
-use crate::{
-    cache::outcome::CacheResult,
-    live::snapshot::Snapshot,
-    protocol::{
-        caller_address::{RequestOrigin, Scheme},
-        head_checks::CheckedHead,
-        request_target::{NormalPath, TargetError},
-    },
-    request::{connection::ConnectionInfo, rejection::Rejection},
-};
+use crate::request::{connection::ConnectionInfo, rejection::Rejection};
 use actors::credentials::identity::Identity;
+use cache::outcome::CacheResult;
 use config::{
     Expression, LimitName, ListenerConfig, Route, RoutingRequest, RoutingTable, SentValue,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use live::snapshot::Snapshot;
+use protocol::{
+    caller_address::{RequestOrigin, Scheme},
+    head_checks::CheckedHead,
+    request_target::{NormalPath, TargetError},
+};
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 /// A request whose head has been checked.
@@ -24,7 +22,7 @@ pub struct CheckedRequest<'a> {
     /// Where the request comes from: the caller's address and scheme, also behind trusted proxies.
     pub origin: RequestOrigin,
     /// The port of the listener.
-    pub(in crate::request) port: u16,
+    pub(crate) port: u16,
     pub path: NormalPath<'a>,
     pub(crate) query: Cow<'a, str>,
     /// Whether a credential was removed from the query. Endpoints then do not get the query's
@@ -36,19 +34,19 @@ pub struct CheckedRequest<'a> {
     pub is_origin_written: bool,
     /// The caller's headers, cookies and parameters that the route's placeholders or expressions
     /// read. `None` if they read none.
-    pub(in crate::request) sent: Option<Box<SentValues>>,
+    pub(crate) sent: Option<Box<SentValues>>,
     /// The parts of the request head, if any, that only a `transparent` route (one that passes
     /// requests on as sent) accepts.
-    pub(in crate::request) set_aside: MaybeSetAside,
+    pub(crate) set_aside: MaybeSetAside,
     /// The path as the caller has sent it. `None` unless the route is transparent, and endpoints
     /// may read the path in several ways.
-    pub(in crate::request) sent_path: Option<Box<SentPath>>,
+    pub(crate) sent_path: Option<Box<SentPath>>,
     /// The results of the route's CEL expressions, if later steps need any.
-    pub(in crate::request) evaluated: Option<Box<Evaluated>>,
-    pub(in crate::request) login_cookies: Option<Box<LoginCookies>>,
+    pub(crate) evaluated: Option<Box<Evaluated>>,
+    pub(crate) login_cookies: Option<Box<LoginCookies>>,
     /// What the cache did with the request. Known once there is a response, on a route with a
     /// cache.
-    pub(in crate::request) cache_result: Option<CacheResult>,
+    pub(crate) cache_result: Option<CacheResult>,
 }
 
 impl CheckedRequest<'_> {
@@ -61,7 +59,7 @@ impl CheckedRequest<'_> {
         }
     }
 
-    pub(in crate::request) fn lookups(&self) -> Option<&LookupResults> {
+    pub(crate) fn lookups(&self) -> Option<&LookupResults> {
         self.evaluated.as_ref()?.lookups.as_ref()
     }
 
@@ -143,15 +141,15 @@ pub struct Arrival<'a, 's> {
 pub(crate) struct Evaluated {
     /// The limits that do not count this request, because their `when` condition is false or
     /// another limit replaces them.
-    pub(in crate::request) exempt: Vec<LimitName>,
+    pub(crate) exempt: Vec<LimitName>,
     /// The expressions in templates, each with its result.
-    pub(in crate::request) values: Vec<(Arc<Expression>, String)>,
+    pub(crate) values: Vec<(Arc<Expression>, String)>,
     /// `None` until the route's lookups begin, which is after admission.
-    pub(in crate::request) lookups: Option<LookupResults>,
+    pub(crate) lookups: Option<LookupResults>,
 }
 
 impl Evaluated {
-    pub(in crate::request) fn value(&self, expression: &Arc<Expression>) -> Option<&str> {
+    pub(crate) fn value(&self, expression: &Arc<Expression>) -> Option<&str> {
         self.values
             .iter()
             .find(|(evaluated, _)| Arc::ptr_eq(evaluated, expression))
@@ -179,13 +177,13 @@ pub struct KeyInputs<'a> {
 pub(crate) struct SentPath {
     /// The path as the caller sent it, without a stripped prefix, for the endpoint. `None` if the
     /// endpoint's path is made from the normalised one.
-    pub(in crate::request) text: Option<String>,
+    pub(crate) text: Option<String>,
     /// The endpoint's path as raw bytes, if the caller has sent bytes that a URI may not contain.
     /// `text` has those percent-encoded.
-    pub(in crate::request) raw: Option<Box<[u8]>>,
+    pub(crate) raw: Option<Box<[u8]>>,
     /// The ways in which an endpoint may interpret an ambiguous request path. Empty unless the
     /// route has CEL expressions.
-    pub(in crate::request) readings: Vec<String>,
+    pub(crate) readings: Vec<String>,
 }
 
 /// What the strict checks have found in a request head. A `transparent` route accepts some of it,
@@ -194,22 +192,22 @@ pub(crate) struct SentPath {
 pub(crate) struct SetAside {
     /// The rejection that the request gets unless its route is `transparent`, which relaxes the
     /// checks of the request head.
-    pub(in crate::request) refusal: Option<Rejection>,
+    pub(crate) refusal: Option<Rejection>,
     /// Why the path has no strict normal form.
-    pub(in crate::request) path_error: Option<TargetError>,
+    pub(crate) path_error: Option<TargetError>,
     /// The headers with an underscore in their name.
-    pub(in crate::request) underscored: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) underscored: Vec<(HeaderName, HeaderValue)>,
 }
 
-pub(in crate::request) type MaybeSetAside = Option<Box<SetAside>>;
+pub(crate) type MaybeSetAside = Option<Box<SetAside>>;
 
 /// The values that a request has for the headers, cookies and query parameters that its route
 /// reads.
-pub(crate) struct SentValues(pub(in crate::request) Vec<(SentValue, SentText)>);
+pub(crate) struct SentValues(pub(crate) Vec<(SentValue, SentText)>);
 
-pub(in crate::request) struct SentText {
+pub(crate) struct SentText {
     /// All values of a header joined by commas, or the first non-empty value of a cookie or query
     /// parameter. `None` if it is not UTF-8.
-    pub(in crate::request) text: Option<String>,
-    pub(in crate::request) is_repeated: bool,
+    pub(crate) text: Option<String>,
+    pub(crate) is_repeated: bool,
 }

@@ -7,19 +7,17 @@
 use super::{
     attempts::failure::EndpointFault, context::has_grpc_content, response_body::ResponseError,
 };
-use crate::{
-    bodies::fault::BodyFault,
-    outbound::upstream::{ConnectTarget, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX},
-    protocol::{head_checks, request_target::TargetError},
-    request::rejection::{PathRefusal, Rejection, ResponseCut},
-    telemetry::hints::Hint,
-};
+use crate::request::rejection::{PathRefusal, Rejection, ResponseCut};
+use bodies::fault::BodyFault;
 use config::{
     ByteSize, EndpointProtocol, ListenerBounds, ListenerConfig, Route, WHOLE_BODY_MAX,
     format_duration,
 };
 use http::{HeaderMap, HeaderName};
+use outbound::upstream::{ConnectTarget, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX};
+use protocol::{head_checks, request_target::TargetError};
 use std::net::IpAddr;
+use telemetry::hints::Hint;
 
 /// Returns the hint that tells operators which setting would have avoided a rejection. `None` if no
 /// limit or default has caused it, and for rejections by access rules, which have log notes of

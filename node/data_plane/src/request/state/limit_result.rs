@@ -7,11 +7,9 @@
 mod headers;
 
 use super::context::RemainingLimit;
-use crate::{
-    live::snapshot::{LiveLimit, LiveRoute},
-    request::rejection::LimitRejection,
-};
+use crate::request::rejection::LimitRejection;
 use actors::limiter::{Decision, KeyHash};
+use live::snapshot::{LiveLimit, LiveRoute};
 use std::time::Duration;
 
 /// The `Retry-After` of a request that costs more than a limit can ever grant.
@@ -19,21 +17,21 @@ const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The decision of a route's limits, and what the caller is told about them.
 pub struct LimitResult<'a> {
-    pub(in crate::request) live: &'a LiveRoute,
+    pub(crate) live: &'a LiveRoute,
     /// The limits' decision. `None` where no limit applies, and while the decision is pending.
     /// Boxed, because every request moves this struct several times.
-    pub(in crate::request) decision: Option<Box<Decision>>,
+    pub(crate) decision: Option<Box<Decision>>,
     /// For each position in the decision, the index of its limit. `None` where each limit was
     /// checked once, so that the two are the same.
-    pub(in crate::request) checked_limits: Option<Vec<usize>>,
+    pub(crate) checked_limits: Option<Vec<usize>>,
     /// The rate limit keys for all of the request's checks, kept while another node or Redis has to
     /// decide some of them.
-    pub(in crate::request) undecided_keys: Vec<KeyHash>,
+    pub(crate) undecided_keys: Vec<KeyHash>,
 }
 
 impl<'a> LimitResult<'a> {
     /// The result for a request that no limit has decided about.
-    pub(in crate::request) fn none(live: &'a LiveRoute) -> Self {
+    pub(crate) fn none(live: &'a LiveRoute) -> Self {
         Self {
             live,
             decision: None,
@@ -43,12 +41,12 @@ impl<'a> LimitResult<'a> {
     }
 
     /// Returns the limit that has given the verdict at this position of the decision.
-    pub(in crate::request) fn limit(&self, position: usize) -> &'a LiveLimit {
+    pub(crate) fn limit(&self, position: usize) -> &'a LiveLimit {
         &self.live.limits[self.limit_index(position)]
     }
 
     /// Converts the position of a verdict in the decision to the index of its limit in the route.
-    pub(in crate::request) fn limit_index(&self, position: usize) -> usize {
+    pub(crate) fn limit_index(&self, position: usize) -> usize {
         self.checked_limits
             .as_ref()
             .map_or(position, |checked| checked[position])
@@ -56,7 +54,7 @@ impl<'a> LimitResult<'a> {
 
     /// Whether the route's limit with this index has counted the request. A limit in shadow mode
     /// does not count a request that it would have refused.
-    pub(in crate::request) fn is_granted_by(&self, index: usize) -> bool {
+    pub(crate) fn is_granted_by(&self, index: usize) -> bool {
         let Some(decision) = &self.decision else {
             return false;
         };
@@ -84,7 +82,7 @@ impl<'a> LimitResult<'a> {
 
     /// Returns what the caller is told of the refusal. Panics unless a limit has refused the
     /// request.
-    pub(in crate::request) fn refusal(&self) -> LimitRejection {
+    pub(crate) fn refusal(&self) -> LimitRejection {
         let decision = self
             .decision
             .as_ref()

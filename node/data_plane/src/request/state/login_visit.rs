@@ -1,36 +1,36 @@
 //! A request for a page of the browser login, or from a browser that has to sign in.
 
 use super::head::CheckedRequest;
-use crate::{
-    live::snapshot::UsedLogin, protocol::caller_address::Scheme, request::rejection::Rejection,
-};
+use crate::request::rejection::Rejection;
+use live::snapshot::UsedLogin;
+use protocol::caller_address::Scheme;
 use std::sync::Arc;
 
 /// A request that the browser login answers by itself: one for a login page, or one that a route
 /// has refused for want of a session.
 pub struct LoginVisit {
-    pub(in crate::request) page: LoginPath,
+    pub(crate) page: LoginPath,
     /// The browser login providers that serve the request's login path: at least one, because
     /// several may share a path.
-    pub(in crate::request) logins: Vec<Arc<UsedLogin>>,
-    pub(in crate::request) site: Site,
-    pub(in crate::request) cookies: Box<LoginCookies>,
+    pub(crate) logins: Vec<Arc<UsedLogin>>,
+    pub(crate) site: Site,
+    pub(crate) cookies: Box<LoginCookies>,
     /// The path and query of the request if a route has refused it for want of a login session,
     /// otherwise only its query.
-    pub(in crate::request) target: String,
+    pub(crate) target: String,
     /// The route's rejection of the request. A browser is sent to sign in instead, where a script
     /// would have got this. `None` for a request to a login page.
     pub refusal: Option<Rejection>,
     /// The configuration document of the route that has refused the request.
-    pub(in crate::request) document: Option<String>,
+    pub(crate) document: Option<String>,
     /// Whether a request for the OpenID Connect callback path of the first provider in `logins`
     /// would reach that provider.
-    pub(in crate::request) has_callback: bool,
+    pub(crate) has_callback: bool,
     /// Whether a browser is loading a page, as opposed to a script making a request.
-    pub(in crate::request) is_navigation: bool,
+    pub(crate) is_navigation: bool,
     /// Whether the user or a page of this host has caused the request, rather than another site
     /// (CSRF).
-    pub(in crate::request) is_intended: bool,
+    pub(crate) is_intended: bool,
 }
 
 impl LoginVisit {
@@ -38,7 +38,7 @@ impl LoginVisit {
         &self.logins[0].login.policy.issuer
     }
 
-    pub(in crate::request) fn needs_body(&self) -> bool {
+    pub(crate) fn needs_body(&self) -> bool {
         self.page == LoginPath::Backchannel
     }
 }
@@ -46,7 +46,7 @@ impl LoginVisit {
 /// The built-in OpenID Connect paths, such as the callback, below the `path` of a browser login
 /// provider.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::request) enum LoginPath {
+pub(crate) enum LoginPath {
     Start,
     Callback,
     Logout,
@@ -58,14 +58,14 @@ pub(in crate::request) enum LoginPath {
 
 /// The scheme and host of a request as the browser has named them, whatever the route rewrites them
 /// to.
-pub(in crate::request) struct Site {
-    pub(in crate::request) is_https: bool,
+pub(crate) struct Site {
+    pub(crate) is_https: bool,
     /// The host with its port. The scheme's default port is left out.
     authority: String,
 }
 
 impl Site {
-    pub(in crate::request) fn of(checked: &CheckedRequest<'_>) -> Self {
+    pub(crate) fn of(checked: &CheckedRequest<'_>) -> Self {
         let is_https = checked.origin.scheme == Scheme::Https;
         let named = checked
             .origin
@@ -84,7 +84,7 @@ impl Site {
     }
 
     /// Returns the host without the port, because cookies do not distinguish ports.
-    pub(in crate::request) fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         match self.authority.rsplit_once(':') {
             // A `]` after the last colon ends an IPv6 address without a port.
             Some((host, port)) if !port.ends_with(']') => host,
@@ -94,7 +94,7 @@ impl Site {
 
     /// Returns the absolute URL for `path`. The path begins with a slash, so the URL is always on
     /// this host.
-    pub(in crate::request) fn address(&self, path: &str) -> String {
+    pub(crate) fn address(&self, path: &str) -> String {
         let scheme = if self.is_https { "https" } else { "http" };
         format!("{scheme}://{}{path}", self.authority)
     }
@@ -102,4 +102,4 @@ impl Site {
 
 /// The names and values of a request's login cookies. They are secrets, so the type has no `Debug`.
 #[derive(Clone, Default)]
-pub(crate) struct LoginCookies(pub(in crate::request) Vec<(Vec<u8>, Vec<u8>)>);
+pub(crate) struct LoginCookies(pub(crate) Vec<(Vec<u8>, Vec<u8>)>);

@@ -1,6 +1,6 @@
 //! What the lookups of a request have returned.
 
-use crate::bodies::{looked_up::LookedUp, memory::ReservedMemory};
+use bodies::{looked_up::LookedUp, memory::ReservedMemory};
 use config::{LookupConfig, LookupField};
 use std::{
     borrow::Cow,
@@ -14,14 +14,14 @@ pub(crate) struct LookupResults(Box<[(Arc<str>, Slot)]>);
 /// goes on without the lookup.
 type Slot = OnceLock<Option<LookupValues>>;
 
-pub(in crate::request) struct LookupValues {
-    pub(in crate::request) values: Arc<LookedUp>,
+pub(crate) struct LookupValues {
+    pub(crate) values: Arc<LookedUp>,
     /// `None` for values from the cache, which counts their memory.
-    pub(in crate::request) _memory: Option<ReservedMemory>,
+    pub(crate) _memory: Option<ReservedMemory>,
 }
 
 impl LookupResults {
-    pub(in crate::request) fn new(lookups: &[Arc<LookupConfig>]) -> Self {
+    pub(crate) fn new(lookups: &[Arc<LookupConfig>]) -> Self {
         let pending = lookups.iter().map(|it| (it.name.clone(), OnceLock::new()));
         Self(pending.collect())
     }
@@ -31,28 +31,28 @@ impl LookupResults {
         Some(slot)
     }
 
-    pub(in crate::request) fn set(&self, name: &str, result: Option<LookupValues>) {
+    pub(crate) fn set(&self, name: &str, result: Option<LookupValues>) {
         if let Some(slot) = self.slot(name) {
             slot.get_or_init(|| result);
         }
     }
 
-    pub(in crate::request) fn has_ended(&self, name: &str) -> bool {
+    pub(crate) fn has_ended(&self, name: &str) -> bool {
         self.slot(name).is_some_and(|slot| slot.get().is_some())
     }
 
     /// Returns what the route reads of a lookup, if that has succeeded.
-    pub(in crate::request) fn whole(&self, name: &str) -> Option<&LookedUp> {
+    pub(crate) fn whole(&self, name: &str) -> Option<&LookedUp> {
         Some(&self.slot(name)?.get()?.as_ref()?.values)
     }
 
     /// Returns a value as JSON, byte for byte.
-    pub(in crate::request) fn json(&self, field: &LookupField) -> Option<&str> {
+    pub(crate) fn json(&self, field: &LookupField) -> Option<&str> {
         self.whole(&field.lookup)?.written(&field.steps)
     }
 
     /// Returns a string, number or boolean as text. Other values have none.
-    pub(in crate::request) fn text(&self, field: &LookupField) -> Option<Cow<'_, str>> {
+    pub(crate) fn text(&self, field: &LookupField) -> Option<Cow<'_, str>> {
         let written = self.json(field)?;
         match written.bytes().next()? {
             b'"' => serde_json::from_str::<String>(written).ok().map(Cow::Owned),
@@ -62,7 +62,7 @@ impl LookupResults {
     }
 
     /// Returns the variable `lookup` of templates, which has the lookups that have succeeded.
-    pub(in crate::request) fn for_templates(&self) -> minijinja::Value {
+    pub(crate) fn for_templates(&self) -> minijinja::Value {
         let succeeded = self.0.iter().filter_map(|(name, slot)| {
             Some((&**name, slot.get()?.as_ref()?.values.for_templates.clone()))
         });

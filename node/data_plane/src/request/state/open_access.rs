@@ -2,20 +2,19 @@
 //! when its access does: at once after a logout, and else when `admit/recheck.rs` refuses it.
 
 use super::context::{AcceptedCaller, RequestContext, RequestReport};
-use crate::{
-    live::snapshot::LiveRoute, outbound::request_body::AccessEnd,
-    request::connection::ConnectionContext,
-};
+use crate::request::connection::ConnectionContext;
 use actors::credentials::{identity::Identity, session::SessionHandle};
 use config::ProviderName;
 use futures_util::FutureExt;
 use http::Method;
+use live::snapshot::LiveRoute;
+use outbound::request_body::AccessEnd;
 use smallvec::SmallVec;
 use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// How often the caller of an open connection is checked.
-pub(in crate::request) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The least time between two logout checks of an open stream. Each revoked token wakes all open
 /// streams, so without a pause many revocations would keep the node busy.
@@ -31,23 +30,23 @@ pub(crate) struct Acceptance<'a> {
 }
 
 /// What a caller was admitted with.
-pub(in crate::request) struct OpenAccess {
-    pub(in crate::request) connection: Arc<ConnectionContext>,
-    pub(in crate::request) route: Option<Arc<LiveRoute>>,
-    pub(in crate::request) client_ip: IpAddr,
-    pub(in crate::request) method: Method,
+pub(crate) struct OpenAccess {
+    pub(crate) connection: Arc<ConnectionContext>,
+    pub(crate) route: Option<Arc<LiveRoute>>,
+    pub(crate) client_ip: IpAddr,
+    pub(crate) method: Method,
     /// The providers that have accepted the caller, in the order of the route.
-    pub(in crate::request) proofs: SmallVec<(ProviderName, Arc<Identity>), 1>,
+    pub(crate) proofs: SmallVec<(ProviderName, Arc<Identity>), 1>,
     session: Option<Arc<SessionHandle>>,
 }
 
 impl RequestContext {
     /// Returns the future that ends a stream of this request.
-    pub(in crate::request) fn access_end(&self) -> AccessEnd {
+    pub(crate) fn access_end(&self) -> AccessEnd {
         OpenAccess::new(&self.connection, &self.report, self.acceptance()).end()
     }
 
-    pub(in crate::request) fn acceptance(&self) -> Acceptance<'_> {
+    pub(crate) fn acceptance(&self) -> Acceptance<'_> {
         Acceptance {
             last: self.accepted_by,
             all: &self.accepted_callers,
@@ -56,7 +55,7 @@ impl RequestContext {
 }
 
 impl OpenAccess {
-    pub(in crate::request) fn new(
+    pub(crate) fn new(
         connection: &Arc<ConnectionContext>,
         report: &RequestReport,
         accepted: Acceptance<'_>,
@@ -86,7 +85,7 @@ impl OpenAccess {
         }
     }
 
-    pub(in crate::request) fn end(mut self) -> AccessEnd {
+    pub(crate) fn end(mut self) -> AccessEnd {
         Box::pin(async move {
             let (session, connection) = (self.session.take(), self.connection.clone());
             tokio::select! {

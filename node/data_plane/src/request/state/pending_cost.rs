@@ -3,35 +3,33 @@
 //! it ends.
 
 use super::attempts::Attempts;
-use crate::{
-    bodies::{
-        copy::BodyWatcher,
-        cost::{Charge, CostMeter, RequestEnd},
-    },
-    live::snapshot::LiveCost,
-    request::environment::RequestEnvironment,
-    telemetry::access_log::AttemptOutcome,
-};
+use crate::request::environment::RequestEnvironment;
 use actors::limiter::{KeyHash, LimitCheck, LimitPolicy};
+use bodies::{
+    copy::BodyWatcher,
+    cost::{Charge, CostMeter, RequestEnd},
+};
 use bytes::Bytes;
 use cluster::lock;
 use http_body::Frame;
+use live::snapshot::LiveCost;
 use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Instant,
 };
+use telemetry::access_log::AttemptOutcome;
 use tokio::runtime::Handle;
 
 /// The cost of a request whose response has not ended.
 pub(crate) struct PendingCost {
     /// The route's settings and metrics for costs.
-    pub(in crate::request) live: Arc<LiveCost>,
+    pub(crate) live: Arc<LiveCost>,
     /// The rate limit buckets that were charged the minimum cost at admission. They are charged the
     /// rest when the request ends.
-    pub(in crate::request) buckets: Vec<Bucket>,
-    pub(in crate::request) meter: SharedMeter,
+    pub(crate) buckets: Vec<Bucket>,
+    pub(crate) meter: SharedMeter,
     /// See [`RequestEnd::read_path`].
-    pub(in crate::request) read_path: Option<u64>,
+    pub(crate) read_path: Option<u64>,
 }
 
 type Bucket = (Arc<LimitPolicy>, KeyHash);
@@ -40,7 +38,7 @@ impl PendingCost {
     /// Charges the request's cost to its limits. `has_caller_left` says whether the caller left
     /// before the head of a response.
     #[inline(never)]
-    pub(in crate::request) fn settle(
+    pub(crate) fn settle(
         &mut self,
         has_caller_left: bool,
         attempts: &Attempts,
@@ -127,10 +125,10 @@ fn limit_check(bucket: &Bucket, cost: u64) -> LimitCheck<'_> {
 /// The meter of a response's cost. The response body writes it, and the request, which outlives the
 /// body, reads it.
 #[derive(Clone)]
-pub(in crate::request) struct SharedMeter(pub(in crate::request) Arc<Mutex<CostMeter>>);
+pub(crate) struct SharedMeter(pub(crate) Arc<Mutex<CostMeter>>);
 
 impl SharedMeter {
-    pub(in crate::request) fn lock(&self) -> MutexGuard<'_, CostMeter> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, CostMeter> {
         lock(&self.0)
     }
 }

@@ -2,48 +2,46 @@
 //! its caller has left.
 
 use super::attempts::Attempts;
-use crate::{
-    cache::{
-        ResponseCache,
-        tags::{self, Tag},
-    },
-    live::snapshot::Snapshot,
-    protocol::request_target,
-    request::environment::RequestEnvironment,
+use crate::request::environment::RequestEnvironment;
+use cache::{
+    ResponseCache,
+    tags::{self, Tag},
 };
 use config::{Route, lower_case};
 use http::{HeaderMap, HeaderName, header};
+use live::snapshot::Snapshot;
+use protocol::request_target;
 use std::sync::Arc;
 
 /// The cached responses that a modifying request purges, whatever its response says: by host and
 /// path, and by tags.
-pub(in crate::request) struct PendingPurge {
-    pub(in crate::request) route: Arc<Route>,
+pub(crate) struct PendingPurge {
+    pub(crate) route: Arc<Route>,
     /// The host that route matching has used for the request.
-    pub(in crate::request) host: String,
+    pub(crate) host: String,
     /// The host that the caller named. Behind a proxy it differs from the host by which the route
     /// was found.
-    pub(in crate::request) public_host: String,
+    pub(crate) public_host: String,
     /// The path to purge from the cache. `None` if the request is not forwarded; then only the tags
     /// that its route names are purged.
-    pub(in crate::request) path: Option<String>,
+    pub(crate) path: Option<String>,
     /// The tags that the route names.
-    pub(in crate::request) named: Vec<Tag>,
+    pub(crate) named: Vec<Tag>,
 }
 
 /// The successful response to a write, whose headers may name further paths and tags to purge.
-pub(in crate::request) struct WriteResponse<'a> {
-    pub(in crate::request) headers: &'a HeaderMap,
+pub(crate) struct WriteResponse<'a> {
+    pub(crate) headers: &'a HeaderMap,
     /// Rewrites a URL in the endpoint's response to the one that the caller gets. Returns `None` if
     /// the route leaves it unchanged.
-    pub(in crate::request) public_link: &'a dyn Fn(&str) -> Option<String>,
+    pub(crate) public_link: &'a dyn Fn(&str) -> Option<String>,
 }
 
 impl PendingPurge {
     /// Purges the cached responses that this modifying request may have changed. `response` is
     /// `None` unless it was a success. `is_in_doubt` says whether an endpoint has got the request
     /// and has not answered.
-    pub(in crate::request) fn purge(
+    pub(crate) fn purge(
         &self,
         response: Option<WriteResponse<'_>>,
         is_in_doubt: bool,
@@ -140,11 +138,7 @@ impl PendingPurge {
 /// Purges the cache for a write that ended without a response for its caller, if the write may have
 /// taken effect.
 #[cold]
-pub(in crate::request) fn abandon(
-    write: &PendingPurge,
-    attempts: &Attempts,
-    environment: &RequestEnvironment,
-) {
+pub(crate) fn abandon(write: &PendingPurge, attempts: &Attempts, environment: &RequestEnvironment) {
     if attempts.is_in_doubt() || attempts.has_succeeded() {
         write.purge(
             None,

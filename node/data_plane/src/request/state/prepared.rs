@@ -1,21 +1,17 @@
 //! The action of a route, ready to be carried out for one request.
 
 use super::{grpc_web::WebForm, response_body::ResponseBody, upstream_request::UpstreamRequest};
-use crate::{
-    live::snapshot::{LiveDestination, LiveRoute, LiveService},
-    protocol::{
-        incoming_body::IncomingBody,
-        transcoding::{ConnectCall, GrpcCall, StreamForm},
-    },
-};
 use actors::service::choice::Affinity;
 use bytes::Bytes;
 use config::{AccountPolicy, DirectResponse};
 use http::{HeaderMap, HeaderValue, Response};
+use live::snapshot::{LiveDestination, LiveRoute, LiveService};
+use protocol::incoming_body::IncomingBody;
 use std::sync::Arc;
+use transcoding::{ConnectCall, GrpcCall, StreamForm};
 
 /// What is done with a request that has been admitted.
-pub(in crate::request) enum PreparedAction<'a> {
+pub(crate) enum PreparedAction<'a> {
     Respond(&'a DirectResponse),
     /// The status and the `Location`.
     Redirect(u16, HeaderValue),
@@ -31,15 +27,15 @@ pub(in crate::request) enum PreparedAction<'a> {
     Answered(Option<Response<ResponseBody>>),
 }
 
-pub(in crate::request) struct PreparedForward<'a> {
-    pub(in crate::request) to: Outgoing<'a>,
-    pub(in crate::request) request: UpstreamRequest,
+pub(crate) struct PreparedForward<'a> {
+    pub(crate) to: Outgoing<'a>,
+    pub(crate) request: UpstreamRequest,
     /// The pending gRPC call, once the request has been translated into one. The caller gets its
     /// response in another form.
-    pub(in crate::request) call: Option<Box<PendingCall>>,
+    pub(crate) call: Option<Box<PendingCall>>,
     /// A copy of the request as the caller sent it. `None` as long as nothing that later steps read
     /// has been changed in `request`.
-    pub(in crate::request) sent: Option<Box<SentRequest>>,
+    pub(crate) sent: Option<Box<SentRequest>>,
 }
 
 /// Where a forwarded request goes.
@@ -62,21 +58,21 @@ impl<'a> Outgoing<'a> {
 /// The headers, query and body as the caller sent them; `replaced` has the last two. Each is `None`
 /// as long as the upstream request still has it unchanged.
 #[derive(Default)]
-pub(in crate::request) struct SentRequest {
-    pub(in crate::request) headers: Option<HeaderMap>,
-    pub(in crate::request) replaced: Replaced,
+pub(crate) struct SentRequest {
+    pub(crate) headers: Option<HeaderMap>,
+    pub(crate) replaced: Replaced,
 }
 
 /// The original query and body that an external processor has replaced. Kept in the request's
 /// extensions until the request is prepared.
 #[derive(Clone, Default)]
-pub(in crate::request) struct Replaced {
-    pub(in crate::request) query: Option<String>,
-    pub(in crate::request) body: Option<Bytes>,
+pub(crate) struct Replaced {
+    pub(crate) query: Option<String>,
+    pub(crate) body: Option<Bytes>,
 }
 
 /// A translated gRPC call whose response is still to come.
-pub(in crate::request) enum PendingCall {
+pub(crate) enum PendingCall {
     Json(JsonCall),
     Connect(ConnectCall),
     /// A gRPC-Web call from a web page, which cannot read trailers.
@@ -84,11 +80,11 @@ pub(in crate::request) enum PendingCall {
 }
 
 /// A gRPC call that was translated from a JSON request.
-pub(in crate::request) struct JsonCall {
-    pub(in crate::request) call: GrpcCall,
+pub(crate) struct JsonCall {
+    pub(crate) call: GrpcCall,
     /// The form in which the caller gets a stream of messages. `None` if the method sends one
     /// message.
-    pub(in crate::request) stream: Option<StreamForm>,
+    pub(crate) stream: Option<StreamForm>,
     /// Whether the caller's method is `HEAD`.
-    pub(in crate::request) is_head: bool,
+    pub(crate) is_head: bool,
 }

@@ -1,14 +1,14 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
-pub(in crate::request) mod call_body;
-pub(in crate::request) mod call_verdict;
-pub(in crate::request) mod compressor;
+pub(crate) mod call_body;
+pub(crate) mod call_verdict;
+pub(crate) mod compressor;
 mod direct;
-pub(in crate::request) mod file_body;
-pub(in crate::request) mod relayed_body;
+pub(crate) mod file_body;
+pub(crate) mod relayed_body;
 mod shared_body;
 mod streamed_body;
-pub(in crate::request) mod translated_body;
+pub(crate) mod translated_body;
 mod upstream_body;
 
 pub(crate) use streamed_body::StreamedBody;
@@ -19,11 +19,8 @@ use self::{
     upstream_body::CompressedBody,
 };
 use super::context::RequestContext;
-use crate::{
-    bodies::{copy::BodyWatcher, event_filter::EventFilter},
-    protocol::transcoding::GrpcStatus,
-    request::rejection::{Rejection, ResponseCut},
-};
+use crate::request::rejection::{Rejection, ResponseCut};
+use bodies::{copy::BodyWatcher, event_filter::EventFilter};
 use bytes::Bytes;
 use config::ErrorCode;
 use http::{Method, Response};
@@ -35,10 +32,11 @@ use std::{
     sync::{Arc, Weak},
     task::{Context, Poll, ready},
 };
+use transcoding::GrpcStatus;
 
-pub(in crate::request) type Reply = Response<ResponseBody>;
+pub(crate) type Reply = Response<ResponseBody>;
 
-pub(in crate::request) type Answer = Result<Reply, Rejection>;
+pub(crate) type Answer = Result<Reply, Rejection>;
 
 /// What polling a body yields: its next frame, an error, or `None` at its end.
 type PolledFrame = Option<Result<Frame<Bytes>, ResponseError>>;
@@ -134,7 +132,7 @@ impl ResponseBody {
     }
 
     /// Passes a stream of server-sent events through `filter`.
-    pub(in crate::request) fn filter_events(&mut self, mut filter: Box<dyn EventFilter>) {
+    pub(crate) fn filter_events(&mut self, mut filter: Box<dyn EventFilter>) {
         match &mut self.source {
             ResponseSource::Whole(body) => {
                 let is_last = true;
@@ -152,7 +150,7 @@ impl ResponseBody {
     }
 
     /// Shows `watcher` each piece of the body on its way to the caller.
-    pub(in crate::request) fn show_to(&mut self, mut watcher: Box<dyn BodyWatcher>) {
+    pub(crate) fn show_to(&mut self, mut watcher: Box<dyn BodyWatcher>) {
         match &mut self.source {
             ResponseSource::Whole(body) => {
                 let is_last = true;
@@ -432,7 +430,7 @@ pub enum ResponseError {
 }
 
 impl ResponseError {
-    pub(in crate::request) fn code(&self) -> ErrorCode {
+    pub(crate) fn code(&self) -> ErrorCode {
         match self {
             Self::Broken(_) => ErrorCode::ResponseAborted,
             Self::Deadline => ErrorCode::TotalTimeout,

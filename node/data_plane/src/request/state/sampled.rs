@@ -1,26 +1,24 @@
 //! A request's entry in the sample of recent traffic. Operators try a draft of the configuration
 //! against that sample, to see which requests it would treat differently.
 
-use crate::{
-    bodies::{content_head::ContentHead, copy::BodyCopy, shape},
-    request::environment::RequestEnvironment,
-    telemetry::request_sample::SampledRequest,
-};
+use crate::request::environment::RequestEnvironment;
+use bodies::{content_head::ContentHead, copy::BodyCopy, shape};
 use config::GatewayConfig;
 use std::sync::Arc;
+use telemetry::request_sample::SampledRequest;
 
 /// A request's entry in the traffic sample, held while its parameters and body are still to be
 /// validated.
-pub(in crate::request) struct Sampled {
-    pub(in crate::request) request: Arc<SampledRequest>,
+pub(crate) struct Sampled {
+    pub(crate) request: Arc<SampledRequest>,
     /// The body's content headers, until the body is read. `None` if no schema could apply to it.
-    pub(in crate::request) body: Option<ContentHead>,
+    pub(crate) body: Option<ContentHead>,
 }
 
 impl Sampled {
     /// Returns a watcher that adds the shape of the body, which is its structure without its
     /// values, to the sample. Only the first reader of a body gets one.
-    pub(in crate::request) fn shape_taker(
+    pub(crate) fn shape_taker(
         &mut self,
         environment: &RequestEnvironment,
     ) -> Option<Box<BodyCopy>> {
@@ -39,7 +37,7 @@ impl Sampled {
     }
 
     /// Records the revision of the configuration that has refused the request.
-    pub(in crate::request) fn note_refusal(&self, gateway: &GatewayConfig) {
+    pub(crate) fn note_refusal(&self, gateway: &GatewayConfig) {
         self.request
             .refused_in
             .get_or_init(|| gateway.revision.clone());

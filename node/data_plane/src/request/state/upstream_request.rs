@@ -1,17 +1,8 @@
 //! A request as endpoints receive it.
 
-use crate::{
-    bodies::copy::BodyWatcher,
-    outbound::{
-        added_headers::AddedHeaders,
-        request_body::{ReplayBuffer, UploadBody},
-        upstream::{RequestHead, Upstream},
-    },
-    protocol::{header_map, http2},
-    request::rejection::Rejection,
-    telemetry::request_id::X_REQUEST_ID,
-};
+use crate::request::rejection::Rejection;
 use actors::credentials::identity::Identity;
+use bodies::copy::BodyWatcher;
 use bytes::Bytes;
 use config::{HostHeaderPolicy, ServiceConfig};
 use http::{
@@ -19,7 +10,14 @@ use http::{
     uri::{Parts, PathAndQuery, Scheme},
 };
 use hyper::upgrade::OnUpgrade;
+use outbound::{
+    added_headers::AddedHeaders,
+    request_body::{ReplayBuffer, UploadBody},
+    upstream::{RequestHead, Upstream},
+};
+use protocol::{header_map, http2};
 use std::sync::Arc;
+use telemetry::request_id::X_REQUEST_ID;
 
 /// The most headers that [`AddedHeaders`] adds to a request for the endpoint.
 const ADDED_MAX: usize = 5;
@@ -45,7 +43,7 @@ pub(crate) struct UpstreamRequest {
 
 impl UpstreamRequest {
     /// Returns a copy of the request with another body.
-    pub(in crate::request) fn with_body(&self, body: Bytes) -> Self {
+    pub(crate) fn with_body(&self, body: Bytes) -> Self {
         Self {
             method: self.method.clone(),
             is_idempotent: self.is_idempotent,
@@ -61,17 +59,14 @@ impl UpstreamRequest {
 
     /// Releases the request's body and headers once no further attempt can follow. The header map
     /// is recycled for the next response on this thread.
-    pub(in crate::request) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.body = AttemptBody::Empty;
         header_map::recycle(std::mem::take(&mut self.headers));
     }
 
     /// Puts the service's base path before the path.
     #[cold]
-    pub(in crate::request) fn put_below_base(
-        &mut self,
-        service: &ServiceConfig,
-    ) -> Result<(), Rejection> {
+    pub(crate) fn put_below_base(&mut self, service: &ServiceConfig) -> Result<(), Rejection> {
         if let Some(raw) = &mut self.raw_path
             && let Some(base) = &service.base_path
         {
@@ -87,7 +82,7 @@ impl UpstreamRequest {
 
     /// Takes the body out, before any attempt has read it. A body that was to be buffered for
     /// retries comes without that buffer if nothing is in it yet.
-    pub(in crate::request) fn take_body(&mut self) -> UploadBody {
+    pub(crate) fn take_body(&mut self) -> UploadBody {
         let body = self.upload();
         self.body = AttemptBody::Empty;
         match body {
@@ -101,7 +96,7 @@ impl UpstreamRequest {
 
     /// Shows the request body to `watcher`, and returns whether there is a body. To be called
     /// before any attempt has read it.
-    pub(in crate::request) fn show_body_to(&mut self, watcher: Box<dyn BodyWatcher>) -> bool {
+    pub(crate) fn show_body_to(&mut self, watcher: Box<dyn BodyWatcher>) -> bool {
         match &mut self.body {
             AttemptBody::Once(Some(UploadBody::Once(limited))) => limited.show_to(watcher),
             AttemptBody::Replayable(kept)
@@ -113,7 +108,7 @@ impl UpstreamRequest {
     }
 
     /// Returns the request body for one attempt.
-    pub(in crate::request) fn upload(&mut self) -> UploadBody {
+    pub(crate) fn upload(&mut self) -> UploadBody {
         match &mut self.body {
             AttemptBody::Empty => UploadBody::Empty,
             AttemptBody::Once(upload) => upload.take().unwrap_or(UploadBody::Empty),
@@ -126,7 +121,7 @@ impl UpstreamRequest {
 
     /// Starts buffering the request body as it is sent, so that it can be sent again if an HTTP/2
     /// endpoint reports that it has not processed the request.
-    pub(in crate::request) fn keep_body(&mut self) {
+    pub(crate) fn keep_body(&mut self) {
         if let AttemptBody::Once(upload) = &mut self.body {
             match upload.take() {
                 Some(UploadBody::Once(limited)) => {
@@ -160,7 +155,7 @@ impl UpstreamRequest {
     }
 
     /// Returns the request head for an HTTP/1.1 endpoint.
-    pub(in crate::request) fn head<'a>(
+    pub(crate) fn head<'a>(
         &'a self,
         added: Option<AddedHeaders<'a>>,
         upstream: &'a Upstream,
@@ -183,7 +178,7 @@ impl UpstreamRequest {
     }
 
     /// Builds the request head for an HTTP/2 endpoint.
-    pub(in crate::request) fn to_h2(
+    pub(crate) fn to_h2(
         &self,
         added: Option<AddedHeaders<'_>>,
         upstream: &Upstream,
@@ -232,7 +227,7 @@ pub(crate) enum AttemptBody {
 }
 
 impl AttemptBody {
-    pub(in crate::request) fn whole(body: Bytes) -> Self {
+    pub(crate) fn whole(body: Bytes) -> Self {
         if body.is_empty() {
             Self::Empty
         } else {

@@ -10,25 +10,23 @@
 //! the request that access checks evaluate.
 
 use super::credentials::remove_credentials;
-use crate::{
-    live::snapshot::LiveRoute,
-    outbound::added_headers::added_names,
-    protocol::head_checks,
-    request::state::{
-        head::CheckedRequest,
-        prepared::{PreparedForward, SentRequest},
-        upstream_request::UpstreamRequest,
-    },
+use crate::request::state::{
+    head::CheckedRequest,
+    prepared::{PreparedForward, SentRequest},
+    upstream_request::UpstreamRequest,
 };
 use actors::credentials::api_keys::ApiKeyRegistry;
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
+use live::snapshot::LiveRoute;
+use outbound::added_headers::added_names;
+use protocol::head_checks;
 
 impl SentRequest {
     /// Saves the request as the caller sent it. Must be called before the headers are changed.
     /// `accepted_by` and `keys` are for [`remove_credentials`].
     #[cold]
-    pub(in crate::request) fn keep(
+    pub(crate) fn keep(
         parts: &mut Parts,
         checked: &CheckedRequest<'_>,
         live: &LiveRoute,
@@ -55,7 +53,7 @@ impl SentRequest {
     /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into
     /// the saved copy of the caller's request.
     #[cold]
-    pub(in crate::request) fn take_written(&mut self, changed: &HeaderMap, live: &LiveRoute) {
+    pub(crate) fn take_written(&mut self, changed: &HeaderMap, live: &LiveRoute) {
         let Some(headers) = &mut self.headers else {
             return;
         };
@@ -76,7 +74,7 @@ impl SentRequest {
 
     /// Returns the headers as the caller sent them: the saved copy, or else those of `request`,
     /// which are then unchanged.
-    pub(in crate::request) fn headers<'r>(
+    pub(crate) fn headers<'r>(
         sent: Option<&'r Self>,
         request: &'r UpstreamRequest,
     ) -> &'r HeaderMap {
@@ -87,11 +85,11 @@ impl SentRequest {
 
 impl PreparedForward<'_> {
     #[inline]
-    pub(in crate::request) fn sent_headers(&self) -> &HeaderMap {
+    pub(crate) fn sent_headers(&self) -> &HeaderMap {
         SentRequest::headers(self.sent.as_deref(), &self.request)
     }
 
-    pub(in crate::request) fn sent_query<'r>(&'r self, checked: &'r CheckedRequest<'_>) -> &'r str {
+    pub(crate) fn sent_query<'r>(&'r self, checked: &'r CheckedRequest<'_>) -> &'r str {
         self.sent
             .as_ref()
             .and_then(|sent| sent.replaced.query.as_deref())
@@ -100,13 +98,13 @@ impl PreparedForward<'_> {
 
     /// Returns the body as the caller sent it, or `None` if the upstream request still has it
     /// unchanged.
-    pub(in crate::request) fn sent_body(&self) -> Option<&Bytes> {
+    pub(crate) fn sent_body(&self) -> Option<&Bytes> {
         self.sent.as_ref()?.replaced.body.as_ref()
     }
 
     /// Saves the body as the caller sent it. Must be called before the body is changed; only the
     /// first call counts.
-    pub(in crate::request) fn keep_sent_body(&mut self, body: &Bytes) {
+    pub(crate) fn keep_sent_body(&mut self, body: &Bytes) {
         self.sent
             .get_or_insert_default()
             .replaced
@@ -116,7 +114,7 @@ impl PreparedForward<'_> {
 
     /// Restores the caller's `connect-*` and `Accept` headers, which are needed to translate the
     /// call to gRPC and which no endpoint gets.
-    pub(in crate::request) fn restore_call_headers(&mut self) {
+    pub(crate) fn restore_call_headers(&mut self) {
         let Some(sent) = self.sent.as_ref().and_then(|sent| sent.headers.as_ref()) else {
             return;
         };
@@ -134,7 +132,7 @@ impl PreparedForward<'_> {
 
     /// Gives a rejected request its headers back. They say in which form its caller expects the
     /// error.
-    pub(in crate::request) fn return_headers(&mut self, parts: &mut Parts) {
+    pub(crate) fn return_headers(&mut self, parts: &mut Parts) {
         let sent = self.sent.as_mut().and_then(|sent| sent.headers.take());
         parts.headers = sent.unwrap_or_else(|| std::mem::take(&mut self.request.headers));
     }

@@ -5,32 +5,30 @@
 //! a check that saw only what the caller sent.
 
 use super::{caller_values::PathOwner, transform};
-use crate::{
-    live::{grpc_methods::GrpcMethods, snapshot::LiveRoute},
-    protocol::{
-        content_coding::ContentCoding,
-        request_target::{self, NormalPath, unescape},
-        transcoding::{self, GrpcCall},
-    },
-    request::{
-        rejection::{PathRefusal, Rejection},
-        state::head::CheckedRequest,
-    },
+use crate::request::{
+    rejection::{PathRefusal, Rejection},
+    state::head::CheckedRequest,
 };
 use config::{Expression, ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, Method, request::Parts, uri::PathAndQuery};
+use live::{grpc_methods::GrpcMethods, snapshot::LiveRoute};
+use protocol::{
+    content_coding::ContentCoding,
+    request_target::{self, NormalPath, unescape},
+};
 use std::borrow::Cow;
 use strum::VariantArray;
+use transcoding::GrpcCall;
 
 /// The caller's HTTP method, and the one that the endpoint gets.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct Methods<'a> {
-    pub(in crate::request) sent: &'a Method,
-    pub(in crate::request) served: &'a Method,
+pub(crate) struct Methods<'a> {
+    pub(crate) sent: &'a Method,
+    pub(crate) served: &'a Method,
 }
 
 impl<'a> Methods<'a> {
-    pub(in crate::request) fn of(route: Option<&'a Route>, parts: &'a Parts) -> Self {
+    pub(crate) fn of(route: Option<&'a Route>, parts: &'a Parts) -> Self {
         Self {
             sent: &parts.method,
             served: route.map_or(&parts.method, |route| {
@@ -40,7 +38,7 @@ impl<'a> Methods<'a> {
     }
 
     /// Returns the caller's method, and the endpoint's if it differs.
-    pub(in crate::request) fn both(self) -> impl Iterator<Item = &'a Method> {
+    pub(crate) fn both(self) -> impl Iterator<Item = &'a Method> {
         let other = (self.served != self.sent).then_some(self.served);
         [self.sent].into_iter().chain(other)
     }
@@ -50,11 +48,7 @@ impl<'a> Methods<'a> {
 /// the same. Route matching merges repeated slashes and may ignore case, so a caller could
 /// otherwise reach the route with a spelling that evades the condition. For
 /// `path.startsWith("/Admin")` on a route that ignores case, `//ADMIN/X` becomes `/Admin/x`.
-pub(in crate::request) fn routed_path(
-    route: &Route,
-    path: &str,
-    condition: &Expression,
-) -> Option<String> {
+pub(crate) fn routed_path(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let mut routed = Cow::Borrowed(path);
     if path.contains("//") {
         routed = with_merged_slashes(path).into();
@@ -72,11 +66,7 @@ pub(in crate::request) fn routed_path(
 /// Like [`routed_path`], for the path from which the condition's captures are also taken. Only the
 /// words that occur in the condition's string literals change their case, because a capture may be
 /// compared with a name.
-pub(in crate::request) fn routed_captures(
-    route: &Route,
-    path: &str,
-    condition: &Expression,
-) -> Option<String> {
+pub(crate) fn routed_captures(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let merged = with_merged_slashes(path);
     let routed = if route.matcher.ignores_case {
         condition.with_own_words(&merged)
@@ -86,17 +76,14 @@ pub(in crate::request) fn routed_captures(
     (routed != path).then_some(routed)
 }
 
-pub(in crate::request) fn with_merged_slashes(path: &str) -> String {
+pub(crate) fn with_merged_slashes(path: &str) -> String {
     String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned()
 }
 
 /// Decodes the percent-encoded spaces and non-ASCII bytes of a path, if a path literal in the CEL
 /// condition has such characters unescaped, so that the two can be compared. All other escapes
 /// stay.
-pub(in crate::request) fn as_condition_writes<'p>(
-    path: &'p str,
-    condition: &Expression,
-) -> Cow<'p, str> {
+pub(crate) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> Cow<'p, str> {
     if !path.contains('%') || !condition.has_unescaped_text() {
         return path.into();
     }
@@ -122,7 +109,7 @@ pub(in crate::request) fn as_condition_writes<'p>(
 /// Returns the other paths under which a file's content is served. `added` is what shoal has
 /// appended to the caller's `path` to find the file, such as `index.html`. A precompressed file,
 /// such as `/app.js.gz`, also has the content of its original, `/app.js`.
-pub(in crate::request) fn paths_of_file(path: &str, added: &str) -> Vec<String> {
+pub(crate) fn paths_of_file(path: &str, added: &str) -> Vec<String> {
     let full_path = [path, added].concat();
 
     let mut paths = Vec::new();
@@ -141,7 +128,7 @@ pub(in crate::request) fn paths_of_file(path: &str, added: &str) -> Vec<String> 
 
 /// Returns the shorter paths to which a route may add an ending or the name of its index file, and
 /// so arrive at `full_path`. For `/a/index.html` these are `/a/index`, `/a/` and `/a`.
-pub(in crate::request) fn shorter_paths_of_file(full_path: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn shorter_paths_of_file(full_path: &str) -> impl Iterator<Item = &str> {
     let name_start = full_path.rfind('/').map_or(0, |slash| slash + 1);
     let (directory, name) = full_path.split_at(name_start);
 
@@ -155,7 +142,7 @@ pub(in crate::request) fn shorter_paths_of_file(full_path: &str) -> impl Iterato
 
 /// Returns the route that matches `path`, if that is another than `route` and has an access check
 /// which `route` lacks.
-pub(in crate::request) fn stricter_owner<'t>(
+pub(crate) fn stricter_owner<'t>(
     route: &Route,
     path: &str,
     checked: &CheckedRequest<'_>,
@@ -178,12 +165,12 @@ pub(in crate::request) fn stricter_owner<'t>(
 /// Tells which query parameters name the same field of a gRPC call, as `user_id` and `userId` do.
 /// Has an entry for each service of the route that translates to gRPC: the call that the request
 /// becomes there, or `None` if that is not known.
-pub(in crate::request) struct FieldNames(Vec<Option<GrpcCall>>);
+pub(crate) struct FieldNames(Vec<Option<GrpcCall>>);
 
 impl FieldNames {
     /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the
     /// route translates to gRPC.
-    pub(in crate::request) fn of(
+    pub(crate) fn of(
         live: &LiveRoute,
         checked: &CheckedRequest<'_>,
         method: &Method,
@@ -198,7 +185,7 @@ impl FieldNames {
         (!calls.is_empty()).then_some(Self(calls))
     }
 
-    pub(in crate::request) fn are_same(&self, one: &str, other: &str) -> bool {
+    pub(crate) fn are_same(&self, one: &str, other: &str) -> bool {
         one == other
             || self
                 .0
@@ -207,7 +194,7 @@ impl FieldNames {
     }
 
     /// Returns the values that a query string gives a gRPC field, under any of the field's names.
-    pub(in crate::request) fn values<'q>(
+    pub(crate) fn values<'q>(
         &'q self,
         query: &'q str,
         name: &'q str,
@@ -224,11 +211,7 @@ impl FieldNames {
 
     /// Removes the query parameters that are other names for a gRPC field that the route removes or
     /// sets. If the route sets `user_id`, a caller could otherwise override that with `userId`.
-    pub(in crate::request) fn without_other_names(
-        &self,
-        route: &Route,
-        target: PathAndQuery,
-    ) -> PathAndQuery {
+    pub(crate) fn without_other_names(&self, route: &Route, target: PathAndQuery) -> PathAndQuery {
         let edits = &route.request;
         let set = edits
             .query_set
@@ -275,10 +258,7 @@ fn is_same_field(call: Option<&GrpcCall>, one: &str, other: &str) -> bool {
 /// Refuses a path with an encoded slash, a semicolon or a double escape, unless the route allows
 /// it.
 #[inline]
-pub(in crate::request) fn check_spelling(
-    path: &NormalPath<'_>,
-    route: &Route,
-) -> Result<(), Rejection> {
+pub(crate) fn check_spelling(path: &NormalPath<'_>, route: &Route) -> Result<(), Rejection> {
     if path.encoded_slash && !route.encoded_slash {
         return Err(Rejection::Path(PathRefusal::EncodedSlash));
     }

@@ -7,20 +7,18 @@
 mod message_keys;
 mod passed_values;
 
-pub(in crate::request) use message_keys::MessageSender;
+pub(crate) use message_keys::MessageSender;
 
-use crate::{
-    cache::key::KeyWriter,
-    request::state::{admitted::AdmittedRequest, context::AcceptedCaller},
-};
+use crate::request::state::{admitted::AdmittedRequest, context::AcceptedCaller};
 use actors::credentials::identity::{Credential, Identity};
+use cache::key::KeyWriter;
 use config::{AuthProvider, CacheSharing, LimitMode, Route};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-pub(in crate::request) struct Caller<'a> {
+pub(crate) struct Caller<'a> {
     /// The identity of all credentials together, as endpoints are told it.
-    pub(in crate::request) identity: &'a Identity,
+    pub(crate) identity: &'a Identity,
     proofs: SmallVec<Proof<'a>, 2>,
     /// Whether no provider of the route is in shadow mode. Such a provider lets a caller pass whose
     /// credential it has refused, and the endpoint may know that credential.
@@ -36,7 +34,7 @@ struct Proof<'a> {
 
 impl<'a> Caller<'a> {
     /// Returns the caller of a request that was admitted to a route. `None` if it is anonymous.
-    pub(in crate::request) fn of(
+    pub(crate) fn of(
         admitted: &'a AdmittedRequest<'_>,
         accepted: &'a [AcceptedCaller],
     ) -> Option<Self> {
@@ -59,7 +57,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Returns the caller of one of shoal's own pages, whose credential these providers accept.
-    pub(in crate::request) fn of_page(
+    pub(crate) fn of_page(
         identity: &'a Identity,
         providers: impl Iterator<Item = &'a AuthProvider>,
     ) -> Self {
@@ -74,11 +72,7 @@ impl<'a> Caller<'a> {
 
     /// Adds the caller to a cache key, in as much detail as the sharing rule `per` needs. Returns
     /// false if the credentials do not give that detail.
-    pub(in crate::request) fn write_cache_key(
-        &self,
-        per: &CacheSharing,
-        writer: &mut KeyWriter,
-    ) -> bool {
+    pub(crate) fn write_cache_key(&self, per: &CacheSharing, writer: &mut KeyWriter) -> bool {
         match per {
             CacheSharing::Anonymous | CacheSharing::All => true,
             CacheSharing::Caller => {
@@ -110,7 +104,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Whether the caller has what a route asks for, and so may know of its limits.
-    pub(in crate::request) fn may_use(&self, route: &Route) -> bool {
+    pub(crate) fn may_use(&self, route: &Route) -> bool {
         let mut providers = self.proofs.iter().map(|proof| &proof.provider.name);
         providers.any(|name| route.has_provider(name))
             && self.identity.check_access(&route.access).is_ok()
@@ -118,7 +112,7 @@ impl<'a> Caller<'a> {
 
     /// Whether the caller may see the usage of its client. All users of an application have that
     /// application as their client, so one of them would see the usage of all.
-    pub(in crate::request) fn may_see_usage(&self) -> bool {
+    pub(crate) fn may_see_usage(&self) -> bool {
         let Credential::Token(subject) = &self.identity.credential else {
             return true;
         };

@@ -4,18 +4,16 @@
 //! caller's path.
 
 use super::sent_values;
-use crate::{
-    protocol::request_target::{self, PathReadings},
-    request::{
-        rejection::{Rejection, ValueRefusal},
-        state::head::CheckedRequest,
-    },
+use crate::request::{
+    rejection::{Rejection, ValueRefusal},
+    state::head::CheckedRequest,
 };
 use actors::credentials::identity::{Identity, UNNAMED_CLIENT};
 use config::{
     AuthMethod, AuthRule, CertificateField, InputValue, PathTemplate, PathTemplatePart,
     RequestVariable, Route, ValueTemplatePart, percent,
 };
+use protocol::request_target::{self, PathReadings};
 use std::{borrow::Cow, sync::Arc};
 
 /// The longest value that may become a segment, in bytes.
@@ -23,7 +21,7 @@ const SEGMENT_MAX: usize = 1024;
 
 /// Whose values a path gets.
 #[derive(Clone, Copy)]
-pub(in crate::request) enum PathOwner<'i> {
+pub(crate) enum PathOwner<'i> {
     /// The caller, with its identity if it has proven one, and its request.
     Caller(Option<&'i Identity>, &'i CheckedRequest<'i>),
     /// The path only serves to find an operation or a gRPC method, before the caller is known. It
@@ -34,13 +32,13 @@ pub(in crate::request) enum PathOwner<'i> {
 /// Returns the plan of the credential or its client, or else that of the route's first provider
 /// that has one.
 #[inline]
-pub(in crate::request) fn plan(identity: &Identity, route: &Route) -> Option<Arc<str>> {
+pub(crate) fn plan(identity: &Identity, route: &Route) -> Option<Arc<str>> {
     identity.plan().or_else(|| route.default_plan().cloned())
 }
 
 /// Returns what a placeholder for the caller's identity, such as a claim, stands for. `None` if the
 /// caller has no such value, and for other placeholders.
-pub(in crate::request) fn text<'i>(
+pub(crate) fn text<'i>(
     value: &ValueTemplatePart,
     identity: &'i Identity,
     route: &Route,
@@ -79,7 +77,7 @@ fn unjoined_text<'i>(
 
 /// Like [`text`], for a value that chooses a path or an operation. The request is refused unless
 /// the caller has exactly one value of its own.
-pub(in crate::request) fn single<'i>(
+pub(crate) fn single<'i>(
     value: &ValueTemplatePart,
     identity: Option<&'i Identity>,
     route: &Route,
@@ -96,7 +94,7 @@ pub(in crate::request) fn single<'i>(
 
 /// Like [`single`], for any value that may choose what is asked of a service: also one that the
 /// caller has sent, or that a lookup has returned.
-pub(in crate::request) fn chosen<'r>(
+pub(crate) fn chosen<'r>(
     value: &ValueTemplatePart,
     identity: Option<&'r Identity>,
     checked: &'r CheckedRequest<'_>,
@@ -165,7 +163,7 @@ fn is_own_and_single(
 /// and are filled in later from `path`, the caller's path. They are checked here: no capture may
 /// climb to a parent directory, and one that precedes a value has to be exactly one segment, or it
 /// would move the value to another position.
-pub(in crate::request) fn fill(
+pub(crate) fn fill(
     template: &PathTemplate,
     owner: PathOwner<'_>,
     route: &Route,
@@ -200,7 +198,7 @@ pub(in crate::request) fn fill(
 }
 
 /// Stands for a value in a path that is never sent.
-pub(in crate::request) const ANY_SEGMENT: &str = "0";
+pub(crate) const ANY_SEGMENT: &str = "0";
 
 fn owners_segment(
     value: &ValueTemplatePart,
@@ -228,7 +226,7 @@ fn owners_segment(
 /// Encodes a value as one segment. `None` if an endpoint may read it as none or as several. Many
 /// endpoints decode a path before they split it, so the route's rules for callers' paths hold here,
 /// too.
-pub(in crate::request) fn segment(value: &str, route: &Route) -> Option<String> {
+pub(crate) fn segment(value: &str, route: &Route) -> Option<String> {
     let decoded = percent::decode(value.as_bytes());
     // Refuse parts that are empty or only dots, as in `a//b` or `a/../b`. The `//` of a URL is
     // allowed.

@@ -5,22 +5,19 @@ use http::{HeaderMap, HeaderValue, header};
 use std::{borrow::Cow, sync::Arc};
 
 /// The values of all cookies of that name, in the order in which they were sent.
-pub(in crate::request) fn cookies<'a>(
-    headers: &'a HeaderMap,
-    name: &str,
-) -> impl Iterator<Item = &'a [u8]> {
+pub(crate) fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
     pairs(headers)
         .filter_map(split)
         .filter(move |(sent_name, _)| is_named(|| sent_name.iter().copied(), name))
         .map(|(_, value)| value)
 }
 
-pub(in crate::request) fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub(crate) fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     pairs(headers).filter_map(split)
 }
 
 /// Removes the cookies of these names.
-pub(in crate::request) fn remove_cookies(headers: &mut HeaderMap, names: &[Arc<str>]) {
+pub(crate) fn remove_cookies(headers: &mut HeaderMap, names: &[Arc<str>]) {
     take_cookies(headers, |sent_name| {
         names
             .iter()
@@ -29,7 +26,7 @@ pub(in crate::request) fn remove_cookies(headers: &mut HeaderMap, names: &[Arc<s
 }
 
 /// Removes cookies, and returns their names and values. The others stay, in one header.
-pub(in crate::request) fn take_cookies(
+pub(crate) fn take_cookies(
     headers: &mut HeaderMap,
     is_taken: impl Fn(&[u8]) -> bool,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -87,7 +84,7 @@ fn split(pair: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Decodes a cookie's value as many endpoints do: without quotes and unescaped. Otherwise a caller
 /// could spell one session cookie in many ways, and get a rate limit bucket for each.
-pub(in crate::request) fn decoded_cookie(value: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn decoded_cookie(value: &[u8]) -> Cow<'_, [u8]> {
     let unquoted = value
         .strip_prefix(b"\"")
         .and_then(|value| value.strip_suffix(b"\""))

@@ -1,18 +1,16 @@
 //! Keeps credentials from endpoints, and decides which web pages may use a caller's cookies.
 
 use super::cookies::remove_cookies;
-use crate::{
-    live::snapshot::LiveRoute,
-    protocol::{basic_credentials::is_basic, caller_address::Scheme},
-    request::state::head::CheckedRequest,
-};
+use crate::request::state::head::CheckedRequest;
 use actors::credentials::api_keys::{self, ApiKeyRegistry, strip_bearer};
 use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode};
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
+use live::snapshot::LiveRoute;
+use protocol::{basic_credentials::is_basic, caller_address::Scheme};
 
 /// Whether the request may use the caller's cookies, because no foreign web page has caused it: its
 /// `Origin` is absent, is the requested host itself, or is named in `cors`.
-pub(in crate::request) fn is_of_trusted_page(
+pub(crate) fn is_of_trusted_page(
     parts: &Parts,
     checked: &CheckedRequest<'_>,
     cors: Option<&CorsPolicy>,
@@ -49,7 +47,7 @@ fn is_hidden_own_origin(origin: &str, headers: &HeaderMap) -> bool {
 }
 
 /// The host that the caller has named, also if a trusted proxy is in between.
-pub(in crate::request) fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'c str {
+pub(crate) fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'c str {
     checked
         .origin
         .host
@@ -61,7 +59,7 @@ pub(in crate::request) fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'
 
 /// Whether `origin` is the host that the request is sent to. An https page may call plain http,
 /// because a load balancer may have terminated TLS.
-pub(in crate::request) fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
+pub(crate) fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
     let (authority, usual_port) = match origin.split_once("://") {
         Some(("https", authority)) => (authority, ":443"),
         Some(("http", authority)) if scheme == Scheme::Http => (authority, ":80"),

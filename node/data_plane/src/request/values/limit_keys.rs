@@ -9,11 +9,7 @@ use super::{
     caller_values,
     cookies::{cookies, decoded_cookie},
 };
-use crate::{
-    live::snapshot::{LiveLimit, finish_mixed},
-    protocol::caller_address::address_key,
-    request::{rejection::Rejection, state::head::KeyInputs},
-};
+use crate::request::{rejection::Rejection, state::head::KeyInputs};
 use actors::{
     credentials::identity::Credential,
     limiter::{KeyHash, KeyHasher},
@@ -21,6 +17,8 @@ use actors::{
 use config::{KeyPart, Limit, MissingKeyPolicy};
 use fnv::FnvHasher;
 use http::{HeaderName, HeaderValue, header};
+use live::snapshot::{LiveLimit, finish_mixed};
+use protocol::caller_address::address_key;
 use smallvec::SmallVec;
 use std::{hash::Hasher as _, sync::Arc};
 
@@ -162,7 +160,7 @@ impl KeyInputs<'_> {
 
     /// Whether the limit counts this request. `identified` is false for a request that
     /// authentication has refused, which only some limits count.
-    pub(in crate::request) fn is_subject_to(&self, limit: &Limit, identified: bool) -> bool {
+    pub(crate) fn is_subject_to(&self, limit: &Limit, identified: bool) -> bool {
         if self.exempt.contains(&limit.name) {
             return false;
         }
@@ -198,10 +196,7 @@ impl KeyInputs<'_> {
     /// known which value the endpoint reads, so there is a key for each combination of values. The
     /// list is empty if nothing is repeated. `None` if there are more than [`VALUES_MAX`]
     /// combinations.
-    pub(in crate::request) fn keys_of_repeated_values(
-        &self,
-        limited: &LiveLimit,
-    ) -> Option<Vec<KeyHash>> {
+    pub(crate) fn keys_of_repeated_values(&self, limited: &LiveLimit) -> Option<Vec<KeyHash>> {
         let parts = &limited.limit.key;
         let combinations = parts
             .iter()
@@ -258,7 +253,7 @@ impl KeyInputs<'_> {
 
     /// Returns the keys under which a limit counts a request that has passed authentication: none
     /// if the limit does not apply.
-    pub(in crate::request) fn counted_keys(
+    pub(crate) fn counted_keys(
         &self,
         limited: &LiveLimit,
     ) -> Result<SmallVec<KeyHash, 1>, Rejection> {
@@ -283,14 +278,14 @@ impl KeyInputs<'_> {
     }
 
     /// The key that a limit counts the request by; `None` where a part of it is missing.
-    pub(in crate::request) fn limit_key(&self, limited: &LiveLimit) -> Option<KeyHash> {
+    pub(crate) fn limit_key(&self, limited: &LiveLimit) -> Option<KeyHash> {
         let mut hasher = limited.policy.key_hasher();
         self.hash(&limited.limit.key, &mut hasher)
             .then(|| hasher.finish())
     }
 
     /// Feeds the request's values for a key to `hasher`. Returns whether it has all of them.
-    pub(in crate::request) fn hash(&self, parts: &[KeyPart], hasher: &mut KeyHasher) -> bool {
+    pub(crate) fn hash(&self, parts: &[KeyPart], hasher: &mut KeyHasher) -> bool {
         let mut complete = true;
         for part in parts {
             let found = self.read_part(part, &mut |value| {
@@ -325,7 +320,7 @@ impl ValueChoice {
 
 /// Returns the value if there is exactly one. The endpoint might read any of several, and a caller
 /// must not be counted by one value and served by another.
-pub(in crate::request) fn only_value<T>(mut values: impl Iterator<Item = T>) -> Option<T> {
+pub(crate) fn only_value<T>(mut values: impl Iterator<Item = T>) -> Option<T> {
     let first = values.next()?;
     values.next().is_none().then_some(first)
 }

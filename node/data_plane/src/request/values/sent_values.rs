@@ -5,22 +5,20 @@
 //! saved than the request head contains.
 
 use super::{as_served::FieldNames, cookies::cookies};
-use crate::{
-    live::snapshot::LiveRoute,
-    protocol::request_target,
-    request::state::head::{CheckedRequest, SentText, SentValues},
-};
+use crate::request::state::head::{CheckedRequest, SentText, SentValues};
 use config::{
     AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart, is_named,
 };
 use http::request::Parts;
+use live::snapshot::LiveRoute;
+use protocol::request_target;
 use std::sync::Arc;
 
 /// Why an expression cannot use a value. Like [`NOT_UTF8`], it follows the value's name in a
 /// message.
-pub(in crate::request) const REPEATED: &str = "was sent more than once";
+pub(crate) const REPEATED: &str = "was sent more than once";
 
-pub(in crate::request) const NOT_UTF8: &str = "is not valid UTF-8";
+pub(crate) const NOT_UTF8: &str = "is not valid UTF-8";
 
 impl SentValues {
     fn find(&self, name: &SentValue) -> Option<&SentText> {
@@ -32,7 +30,7 @@ impl SentValues {
 
     /// Returns the value of a header, cookie or query parameter for a template placeholder. One
     /// that is empty or not UTF-8 counts as missing.
-    pub(in crate::request) fn get(&self, name: &SentValue) -> Option<&str> {
+    pub(crate) fn get(&self, name: &SentValue) -> Option<&str> {
         self.find(name)?
             .text
             .as_deref()
@@ -41,7 +39,7 @@ impl SentValues {
 
     /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated
     /// one is ambiguous, because the endpoint may read any of its values.
-    pub(in crate::request) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
+    pub(crate) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         let sent = self.find(name)?;
         if sent.is_repeated {
             return Some(InputValue::Unclear(REPEATED));
@@ -57,7 +55,7 @@ impl SentValues {
 /// Saves the headers, cookies and query parameters that the route's placeholders and expressions
 /// read. `live` also names those that its API versions and operations read.
 #[inline(always)]
-pub(in crate::request) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts) {
+pub(crate) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts) {
     if let Some(names) = live.route.named_headers.sent_values() {
         keep_named(names, live, checked, parts);
     }
@@ -155,7 +153,7 @@ fn count_and_first(values: impl Iterator<Item = Vec<u8>>) -> (usize, Vec<u8>) {
 
 /// Whether only an external authorisation service may set this header. If the caller's value were
 /// copied, it would be trusted as if it came from that service.
-pub(in crate::request) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
+pub(crate) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
     let SentValue::Header(name) = sent else {
         return false;
     };
@@ -171,10 +169,7 @@ pub(in crate::request) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthP
 
 /// Whether this part of a template reads a credential, so that the rendered value has to be treated
 /// as a secret.
-pub(in crate::request) fn copies_credential(
-    part: &ValueTemplatePart,
-    providers: &[Arc<AuthProvider>],
-) -> bool {
+pub(crate) fn copies_credential(part: &ValueTemplatePart, providers: &[Arc<AuthProvider>]) -> bool {
     match part {
         ValueTemplatePart::Sent(sent) => is_credential(sent, providers),
         ValueTemplatePart::Computed(expression) => expression.reads().iter().any(|read| {

@@ -2,18 +2,16 @@
 //! like.
 
 use super::{caller_values, sent_values};
-use crate::{
-    protocol::{caller_address::Scheme, request_target},
-    request::{rejection::Rejection, state::head::CheckedRequest},
-    telemetry::request_id::RequestId,
-};
+use crate::request::{rejection::Rejection, state::head::CheckedRequest};
 use actors::credentials::identity::Identity;
 use config::{
     HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route,
     ValueTemplate, ValueTemplatePart,
 };
 use http::{HeaderMap, HeaderValue};
+use protocol::{caller_address::Scheme, request_target};
 use std::borrow::Cow;
+use telemetry::request_id::RequestId;
 
 /// The data of a request that the placeholders in a route's templates can refer to.
 #[derive(Clone, Copy)]
@@ -47,10 +45,7 @@ impl TemplateContext<'_> {
     }
 
     #[inline]
-    pub(in crate::request) fn header_of_template(
-        &self,
-        template: &ValueTemplate,
-    ) -> Option<HeaderValue> {
+    pub(crate) fn header_of_template(&self, template: &ValueTemplate) -> Option<HeaderValue> {
         let mut text = self.render(template)?;
 
         // HTTP/2 forbids white space at the ends of a value, and callers can put it into
@@ -114,10 +109,7 @@ impl TemplateContext<'_> {
     }
 
     /// Returns the text of one part of a template. `None` if the request has no value for it.
-    pub(in crate::request) fn part<'p>(
-        &'p self,
-        part: &'p ValueTemplatePart,
-    ) -> Option<Cow<'p, str>> {
+    pub(crate) fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Option<Cow<'p, str>> {
         match part {
             ValueTemplatePart::Literal(literal) => Some(Cow::Borrowed(literal)),
             ValueTemplatePart::Capture(name) => self
@@ -152,7 +144,7 @@ impl TemplateContext<'_> {
         }
     }
 
-    pub(in crate::request) fn variable(&self, variable: RequestVariable) -> Option<Cow<'_, str>> {
+    pub(crate) fn variable(&self, variable: RequestVariable) -> Option<Cow<'_, str>> {
         let checked = self.checked;
         let text = match variable {
             RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Plan => {
@@ -194,7 +186,7 @@ fn non_empty(text: &str) -> Option<&str> {
 /// Applies header edits: removes, then sets, then adds. `render` returns `None` for a value that
 /// this request lacks.
 #[inline(always)]
-pub(in crate::request) fn edit_headers(
+pub(crate) fn edit_headers(
     headers: &mut HeaderMap,
     edits: &HeaderEdits,
     render: impl Fn(&HeaderEditValue) -> Option<HeaderValue>,
@@ -247,7 +239,7 @@ fn push_capture(query: &mut String, capture: &str) {
 }
 
 /// Fills a route's path template with captures of `path`, which the route has matched.
-pub(in crate::request) fn render_path(
+pub(crate) fn render_path(
     template: &PathTemplate,
     route: &Route,
     path: &str,

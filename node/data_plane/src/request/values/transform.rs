@@ -5,26 +5,24 @@ use super::{
     credentials::ServiceHeaders,
     template_context::{TemplateContext, render_path},
 };
-use crate::{
-    cache::outcome::CacheResult,
-    live::snapshot::{LiveRoute, LiveService},
-    protocol::{
-        head_checks::{self, Upgrade},
-        request_target::{self, NormalPath},
-    },
-    request::{
-        rejection::Rejection,
-        state::{head::CheckedRequest, response_body::ResponseBody},
-    },
-    telemetry::request_id::X_REQUEST_ID,
+use crate::request::{
+    rejection::Rejection,
+    state::{head::CheckedRequest, response_body::ResponseBody},
 };
 use bytes::Bytes;
+use cache::outcome::CacheResult;
 use config::{AuthProvider, DirectResponse, PathRewrite, Route};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, Version, header,
     uri::PathAndQuery,
 };
+use live::snapshot::{LiveRoute, LiveService};
+use protocol::{
+    head_checks::{self, Upgrade},
+    request_target::{self, NormalPath},
+};
 use std::borrow::Cow;
+use telemetry::request_id::X_REQUEST_ID;
 
 /// Refuses an upgrade that the route does not allow.
 pub(crate) fn check_upgrade(
@@ -118,7 +116,7 @@ pub(crate) fn upstream_path(
 }
 
 /// The path for the endpoint, without a query.
-pub(in crate::request) fn rewritten_path<'c>(
+pub(crate) fn rewritten_path<'c>(
     route: &Route,
     path: &'c NormalPath<'_>,
     owner: PathOwner<'_>,
@@ -186,7 +184,7 @@ const ALWAYS_KEPT: [&str; 15] = [
 /// Removes the caller's headers that `request.keep` does not list. What the route's providers,
 /// processors and queue need or have added stays.
 #[cold]
-pub(in crate::request) fn keep_listed_headers(
+pub(crate) fn keep_listed_headers(
     headers: &mut HeaderMap,
     live: &LiveRoute,
     of_services: Option<&ServiceHeaders>,
@@ -288,7 +286,7 @@ fn strip_keeping_upgrade(headers: &mut HeaderMap, upgrade: Option<Upgrade>) {
 }
 
 /// The value of `Upgrade` that is passed on.
-pub(in crate::request) fn upgrade_protocols(
+pub(crate) fn upgrade_protocols(
     headers: &HeaderMap,
     upgrade: Option<Upgrade>,
 ) -> Option<HeaderValue> {
@@ -298,7 +296,7 @@ pub(in crate::request) fn upgrade_protocols(
     }
 }
 
-pub(in crate::request) fn write_upgrade(headers: &mut HeaderMap, protocols: Option<HeaderValue>) {
+pub(crate) fn write_upgrade(headers: &mut HeaderMap, protocols: Option<HeaderValue>) {
     headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     headers.extend(protocols.map(|protocols| (header::UPGRADE, protocols)));
 }
@@ -314,7 +312,7 @@ fn has_own_request_id(headers: &HeaderMap, checked: &CheckedRequest<'_>) -> bool
         )
 }
 
-pub(in crate::request) fn has_no_body(status: StatusCode) -> bool {
+pub(crate) fn has_no_body(status: StatusCode) -> bool {
     status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
 
@@ -348,6 +346,6 @@ pub(crate) fn response_with(
 }
 
 /// Returns this node's entry in `Via`.
-pub(in crate::request) fn own_via(is_h1: bool) -> HeaderValue {
+pub(crate) fn own_via(is_h1: bool) -> HeaderValue {
     HeaderValue::from_static(if is_h1 { "1.1 shoal" } else { "2.0 shoal" })
 }

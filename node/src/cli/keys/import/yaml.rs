@@ -29,7 +29,7 @@ pub(super) fn is_yaml(text: &str) -> bool {
 
 /// Parses the YAML documents of the text. An error quotes no line, because a line may contain an
 /// API key.
-pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
+pub(crate) fn read(text: &str) -> Result<Vec<Value>, String> {
     let options = config::yaml_options(text.len());
     let documents: Vec<YamlValue> = serde_saphyr::from_multiple_with_options(text, options)
         .map_err(|error| match error.original_error() {

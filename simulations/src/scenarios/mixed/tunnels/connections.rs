@@ -43,7 +43,7 @@ enum Party {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::scenarios::mixed) enum Ending {
+pub(crate) enum Ending {
     /// This end half-closes, and the other writes its last piece once it has seen that.
     CallerFirst,
     EndpointFirst,
@@ -53,24 +53,24 @@ pub(in crate::scenarios::mixed) enum Ending {
 
 /// What both ends do: each writes a piece, one more after each pause, and a last one.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::scenarios::mixed) struct Script {
-    pub(in crate::scenarios::mixed) piece: usize,
-    pub(in crate::scenarios::mixed) pauses: u32,
-    pub(in crate::scenarios::mixed) pause: Duration,
-    pub(in crate::scenarios::mixed) is_quiet: bool,
-    pub(in crate::scenarios::mixed) ending: Ending,
+pub(crate) struct Script {
+    pub(crate) piece: usize,
+    pub(crate) pauses: u32,
+    pub(crate) pause: Duration,
+    pub(crate) is_quiet: bool,
+    pub(crate) ending: Ending,
 }
 
 /// What one end has seen.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::scenarios::mixed) struct Leg {
-    pub(in crate::scenarios::mixed) from: Duration,
-    pub(in crate::scenarios::mixed) until: Duration,
-    pub(in crate::scenarios::mixed) outcome: Outcome,
+pub(crate) struct Leg {
+    pub(crate) from: Duration,
+    pub(crate) until: Duration,
+    pub(crate) outcome: Outcome,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::scenarios::mixed) enum Outcome {
+pub(crate) enum Outcome {
     /// It has read all bytes and then the end, and has written all of its own.
     Complete,
     /// The connection has ended early.
@@ -82,18 +82,18 @@ pub(in crate::scenarios::mixed) enum Outcome {
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::scenarios::mixed) struct Connection {
-    pub(in crate::scenarios::mixed) number: usize,
-    pub(in crate::scenarios::mixed) node: usize,
-    pub(in crate::scenarios::mixed) from: Place,
-    pub(in crate::scenarios::mixed) server_name: &'static str,
-    pub(in crate::scenarios::mixed) script: Script,
+pub(crate) struct Connection {
+    pub(crate) number: usize,
+    pub(crate) node: usize,
+    pub(crate) from: Place,
+    pub(crate) server_name: &'static str,
+    pub(crate) script: Script,
     /// Whether the tunnel's limits must have room for it.
-    pub(in crate::scenarios::mixed) is_within_limits: bool,
+    pub(crate) is_within_limits: bool,
     /// The caller's address, once a node has accepted the connection.
-    pub(in crate::scenarios::mixed) address: Option<SocketAddr>,
-    pub(in crate::scenarios::mixed) caller: Leg,
-    pub(in crate::scenarios::mixed) endpoint: Option<(Target, Leg)>,
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) caller: Leg,
+    pub(crate) endpoint: Option<(Target, Leg)>,
 }
 
 impl Script {
@@ -120,7 +120,7 @@ impl Script {
         }
     }
 
-    pub(in crate::scenarios::mixed) fn lasts(&self) -> Duration {
+    pub(crate) fn lasts(&self) -> Duration {
         self.pause * self.pauses + SILENCE * u32::from(self.is_quiet)
     }
 }
@@ -136,11 +136,7 @@ impl Leg {
 }
 
 impl Connection {
-    pub(in crate::scenarios::mixed) fn new(
-        node: usize,
-        server_name: &'static str,
-        script: Script,
-    ) -> Self {
+    pub(crate) fn new(node: usize, server_name: &'static str, script: Script) -> Self {
         Self {
             number: 0,
             node,
@@ -210,11 +206,7 @@ fn client_hello(server_name: &str) -> Vec<u8> {
 }
 
 /// Opens connections to the nodes that are ready, for as long as the ledger says.
-pub(in crate::scenarios::mixed) async fn keep_connecting(
-    ledger: SharedLedger,
-    seed: u64,
-    from: Place,
-) {
+pub(crate) async fn keep_connecting(ledger: SharedLedger, seed: u64, from: Place) {
     let mut rng = SeededRng::of(seed, &format!("connections from {from:?}"));
     let [raw, db, apps] = SERVER_NAMES;
     loop {
@@ -236,7 +228,7 @@ pub(in crate::scenarios::mixed) async fn keep_connecting(
 }
 
 /// Opens a connection from the host that runs this, and plays the caller's part.
-pub(in crate::scenarios::mixed) async fn hold(ledger: SharedLedger, mut connection: Connection) {
+pub(crate) async fn hold(ledger: SharedLedger, mut connection: Connection) {
     let trace = ledger.lock().trace.clone();
     connection.number = ledger.lock().connections.len();
     ledger.lock().connections.push(connection.clone());
@@ -264,7 +256,7 @@ pub(in crate::scenarios::mixed) async fn hold(ledger: SharedLedger, mut connecti
 }
 
 /// Starts the endpoints of all tunnels on the host that runs this.
-pub(in crate::scenarios::mixed) async fn start_endpoints(ledger: &SharedLedger) -> io::Result<()> {
+pub(crate) async fn start_endpoints(ledger: &SharedLedger) -> io::Result<()> {
     for target in Target::all() {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, target.port())).await?;
         let ledger = ledger.clone();

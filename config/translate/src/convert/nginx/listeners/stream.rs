@@ -12,7 +12,7 @@ const RANGE_PORTS_MAX: usize = 128;
 
 impl<'a> Converter<'a> {
     /// Converts the `listen` directives of all servers of a `stream` block into listeners.
-    pub(in crate::convert::nginx) fn stream_listeners(
+    pub(crate) fn stream_listeners(
         &mut self,
         servers: &[Scope<'a>],
         closing_reasons: &mut [Vec<String>],

@@ -56,7 +56,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Returns the time of the directive `name`, or else nginx's default.
-    pub(in crate::convert::nginx) fn stream_timeout(
+    pub(crate) fn stream_timeout(
         &mut self,
         server: &Scope<'a>,
         name: &str,

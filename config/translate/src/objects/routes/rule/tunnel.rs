@@ -11,11 +11,7 @@ use crate::objects::{
 impl RuleTranslation<'_, '_> {
     /// Translates the rule, which is one of `rule_count`, and adds the configuration to the
     /// outcome. `route_count` counts the tunnels made from the rule on all sockets, for their ids.
-    pub(in crate::objects::routes) fn run_as_tunnel(
-        mut self,
-        rule_count: usize,
-        route_count: &mut usize,
-    ) {
+    pub(crate) fn run_as_tunnel(mut self, rule_count: usize, route_count: &mut usize) {
         let tunnels = self.matching_tunnels(route_count);
 
         let mut draft = PartDraft::default();

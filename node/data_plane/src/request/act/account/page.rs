@@ -2,10 +2,10 @@
 //! JSON overview.
 
 use super::ChangeResult;
-use crate::records::clients::accounts::AccountRefusal;
 use crate::request::rejection::account_refusal;
 use api::clients::keys::CreatedApiKey;
 use config::AccountPolicy;
+use records::clients::accounts::AccountRefusal;
 use serde_json::Value;
 
 const STYLE: &str = "<style>\

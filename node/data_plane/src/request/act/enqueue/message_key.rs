@@ -1,14 +1,12 @@
 //! Detects repeated requests to a queue, by an id derived from the caller and its idempotency key,
 //! and a checksum of the request as received. Both are the same on every node and across restarts.
 
-use crate::{
-    bodies::json_field,
-    queues::MessageId,
-    request::{
-        state::{admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward},
-        values::caller::{Caller, MessageSender},
-    },
+use crate::request::{
+    state::{admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward},
+    values::caller::{Caller, MessageSender},
 };
+use bodies::json_field;
+use queues::MessageId;
 
 use aws_lc_rs::digest;
 use config::{Enqueue, HostPattern};

@@ -5,20 +5,18 @@
 //! id of the message, a random number, and a hash of the name of the node that took the request. A
 //! node that does not know the outcome asks all others.
 
-use crate::request::values::caller::Caller;
-use crate::{
-    cache::key::KeyWriter,
-    queues::{MessageId, Queue, QueueAction, QueueCommand, QueueRefusal, RequestState},
-    request::{
-        rejection::Rejection,
-        state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
-    },
+use crate::request::{
+    rejection::Rejection,
+    state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
+    values::caller::Caller,
 };
 use aws_lc_rs::digest;
 use bytes::Bytes;
+use cache::key::KeyWriter;
 use cluster::stable_hash;
 use config::Enqueue;
 use http::{Method, Response, header};
+use queues::{MessageId, Queue, QueueAction, QueueCommand, QueueRefusal, RequestState};
 use serde_json::{Value, json};
 
 const ID_DIGITS: usize = 32;

@@ -10,19 +10,17 @@
 //! that the name still leads to the same file, and that the file is unchanged.
 
 use super::spelling::is_as_stored;
-use crate::{
-    cache::key::{CacheKey, KeyWriter},
-    live::snapshot::{CheckedFile, LiveFiles},
-    protocol::content_coding::ContentCoding,
-    request::{
-        rejection::FileRefusal,
-        state::response_body::file_body::{OpenFile, PIECE_MAX, digest},
-    },
+use crate::request::{
+    rejection::FileRefusal,
+    state::response_body::file_body::{OpenFile, PIECE_MAX, digest},
 };
 use bytes::Bytes;
+use cache::key::{CacheKey, KeyWriter};
 use cluster::{Disk, FileStamp};
 use config::{Allowances, FileDirectory, Route, content_type_of, percent};
 use http::HeaderValue;
+use live::snapshot::{CheckedFile, LiveFiles};
+use protocol::content_coding::ContentCoding;
 use std::{
     borrow::Cow,
     cell::Cell,

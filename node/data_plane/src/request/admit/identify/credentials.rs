@@ -8,24 +8,15 @@
 use super::refusal::{
     IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal,
 };
-use crate::{
-    live::{
-        auth::{
-            HeaderEdit, LiveAuthMethod, LiveLogin, LoginAttempt, PasswordRefusal, edit_headers,
-        },
-        snapshot::{LiveProvider, LiveRoute},
-    },
-    protocol::{basic_credentials::is_basic, head_checks, request_target},
-    request::{
-        features::login::{self, ShownSession},
-        rejection::{CredentialRefusal, Rejection},
-        state::{facts::RequestFacts, head::CheckedRequest},
-        values::{
-            as_served::Methods,
-            cookies::{cookies, decoded_cookie},
-            credentials::{is_of_trusted_page, is_own_origin, public_host},
-            limit_keys::only_value,
-        },
+use crate::request::{
+    features::login::{self, ShownSession},
+    rejection::{CredentialRefusal, Rejection},
+    state::{facts::RequestFacts, head::CheckedRequest},
+    values::{
+        as_served::Methods,
+        cookies::{cookies, decoded_cookie},
+        credentials::{is_of_trusted_page, is_own_origin, public_host},
+        limit_keys::only_value,
     },
 };
 use actors::credentials::{
@@ -36,6 +27,11 @@ use actors::credentials::{
 };
 use config::{AuthMethod, AuthProvider, AuthRule, CorsPolicy, LimitMode, Route, Secret};
 use http::{HeaderName, HeaderValue, Method, header, request::Parts};
+use live::{
+    auth::{HeaderEdit, LiveAuthMethod, LiveLogin, LoginAttempt, PasswordRefusal, edit_headers},
+    snapshot::{LiveProvider, LiveRoute},
+};
+use protocol::{basic_credentials::is_basic, head_checks, request_target};
 use std::{borrow::Cow, sync::Arc, time::SystemTime};
 
 /// The parts of a request from which authentication providers read credentials.
@@ -303,7 +299,7 @@ impl<'a> ShownRequest<'a> {
 /// Checks an accepted caller again when an operation or a fallback changes the method of its
 /// request. An API key may be limited to some methods, and a cookie authenticates an unsafe method,
 /// such as POST, only if the request comes from a trusted page.
-pub(in crate::request) fn check_served_method(
+pub(crate) fn check_served_method(
     live: &LiveRoute,
     identity: Option<&Identity>,
     parts: &Parts,
@@ -436,7 +432,7 @@ pub(super) fn query_without_credentials(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::caller_address::Scheme;
+    use protocol::caller_address::Scheme;
 
     #[test]
     fn an_origin_is_the_hosts_own_only_with_its_name_and_port() {

@@ -10,23 +10,12 @@ use super::{
     signed_body,
     tally::TallyState,
 };
-use crate::{
-    live::{
-        auth::{
-            ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, Introspector, Issuer,
-            LiveAuthMethod,
-        },
-        snapshot::LiveProvider,
-    },
-    protocol::{head_checks, incoming_body::IncomingBody},
-    request::{
-        admit::head::{asked_host, path_and_query},
-        features::{bodies, login},
-        rejection::Rejection,
-        state::{context::RequestContext, head::CheckedRequest},
-        values::credentials::ServiceHeaders,
-    },
-    telemetry::{metrics::CACHED_DECISIONS, otlp::CallPurpose},
+use crate::request::{
+    admit::head::{asked_host, path_and_query},
+    features::{bodies, login},
+    rejection::Rejection,
+    state::{context::RequestContext, head::CheckedRequest},
+    values::credentials::ServiceHeaders,
 };
 use actors::credentials::{
     claims::Claims,
@@ -34,7 +23,16 @@ use actors::credentials::{
     token_verifier::TokenRefusal,
 };
 use http::{HeaderMap, header, request::Parts};
+use live::{
+    auth::{
+        ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, Introspector, Issuer,
+        LiveAuthMethod,
+    },
+    snapshot::LiveProvider,
+};
+use protocol::{head_checks, incoming_body::IncomingBody};
 use std::sync::Arc;
+use telemetry::{metrics::CACHED_DECISIONS, otlp::CallPurpose};
 
 // Whether the trace span of a call to an external service is marked as an error.
 const ANSWERED: bool = false;
@@ -42,7 +40,7 @@ const FAILED: bool = true;
 
 impl PendingIdentity {
     /// Identifies the caller by asking the remaining providers, one after the other.
-    pub(in crate::request) async fn resolve(
+    pub(crate) async fn resolve(
         mut self,
         request: &MatchedRequest<'_>,
         parts: &mut Parts,

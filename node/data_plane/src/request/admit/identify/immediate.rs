@@ -9,16 +9,10 @@ use super::{
     },
     signed_body,
 };
-use crate::{
-    live::{
-        auth::{LiveAuthMethod, LiveLogin, LoginAttempt, PasswordFile, PasswordRefusal},
-        snapshot::LiveProvider,
-    },
-    request::{
-        admit::hooks::{AuthHooks, BodyHooks},
-        features::login,
-        rejection::CredentialRefusal,
-    },
+use crate::request::{
+    admit::hooks::{AuthHooks, BodyHooks},
+    features::login,
+    rejection::CredentialRefusal,
 };
 use actors::credentials::{
     api_keys::RefusedApiKey,
@@ -26,6 +20,10 @@ use actors::credentials::{
     session::SessionFault,
 };
 use config::{CertificatePolicy, Route};
+use live::{
+    auth::{LiveAuthMethod, LiveLogin, LoginAttempt, PasswordFile, PasswordRefusal},
+    snapshot::LiveProvider,
+};
 use std::sync::Arc;
 
 /// Asks one provider, which accepts the caller, refuses it, or has to wait.

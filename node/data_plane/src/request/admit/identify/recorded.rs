@@ -10,27 +10,25 @@ use super::{
     refusal::{IdentityRefusal, introspection_refusal, password_refusal, token_refusal},
     signed_body,
 };
-use crate::{
-    live::{
-        auth::{LiveAuthMethod, PasswordRefusal},
-        snapshot::LiveProvider,
-    },
-    request::{
-        admit::hooks::AuthHooks,
-        rejection::CredentialRefusal,
-        state::{context::RequestContext, facts::RequestFacts as _, head::CheckedRequest},
-    },
-    telemetry::request_sample::ProviderAnswer,
+use crate::request::{
+    admit::hooks::AuthHooks,
+    rejection::CredentialRefusal,
+    state::{context::RequestContext, facts::RequestFacts as _, head::CheckedRequest},
 };
 use actors::credentials::client_link;
 use config::{AuthProvider, ClaimUse, ClientNames, Route};
 use http::request::Parts;
+use live::{
+    auth::{LiveAuthMethod, PasswordRefusal},
+    snapshot::LiveProvider,
+};
 use std::{sync::Arc, time::SystemTime};
+use telemetry::request_sample::ProviderAnswer;
 
 /// Asks every provider that authenticates callers what it can say without waiting. That includes
 /// the providers that the route does not use, because a proposed configuration may use them. No
 /// answer is counted, and no API key is noted as used.
-pub(in crate::request) fn answers_of_all_providers(
+pub(crate) fn answers_of_all_providers(
     parts: &Parts,
     checked: &CheckedRequest<'_>,
     route: Option<&Route>,

@@ -1,19 +1,17 @@
 //! The reasons for which an authentication provider refuses a caller. Also selects which refusal to
 //! report if there are several, and builds the rejection for it.
 
-use crate::{
-    live::{
-        auth::{IntrospectionRefusal, LiveAuthMethod, PasswordRefusal, RefusedResponse},
-        snapshot::LiveProvider,
-    },
-    request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
-};
+use crate::request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection};
 use actors::credentials::{
     api_keys::KeyRefusal, identity::AccessDenial, session::SessionFault,
     token_verifier::TokenRefusal, webhook::SignatureRefusal,
 };
 use config::{AccessRules, AuthMethod, TokenIssuer};
 use http::HeaderValue;
+use live::{
+    auth::{IntrospectionRefusal, LiveAuthMethod, PasswordRefusal, RefusedResponse},
+    snapshot::LiveProvider,
+};
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 /// Why a provider does not accept a caller.

@@ -4,12 +4,9 @@
 //! request to the sender. The body is put back unchanged, and later steps read it like any other.
 
 use super::refusal::{IdentityRefusal, signature_refusal};
-use crate::{
-    live::auth::HeaderEdit,
-    request::{
-        features::bodies,
-        state::{context::RequestContext, head::CheckedRequest},
-    },
+use crate::request::{
+    features::bodies,
+    state::{context::RequestContext, head::CheckedRequest},
 };
 use actors::credentials::{
     identity::Identity,
@@ -18,6 +15,7 @@ use actors::credentials::{
 use bytes::Bytes;
 use config::{AuthProvider, SVIX_SIGNATURE};
 use http::{HeaderName, request::Parts};
+use live::auth::HeaderEdit;
 use std::{sync::Arc, time::SystemTime};
 
 /// The longest body, in bytes, that is hashed on the thread that serves the request. A longer one

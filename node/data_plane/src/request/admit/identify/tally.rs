@@ -6,9 +6,10 @@
 //! run). If all providers are in shadow mode, every caller passes.
 
 use super::refusal::{IdentityRefusal, forbidden};
-use crate::{live::snapshot::LiveProvider, request::rejection::Rejection};
+use crate::request::rejection::Rejection;
 use actors::credentials::identity::{Credential, Identity};
 use config::{AccessRules, AuthRule, LimitMode};
+use live::snapshot::LiveProvider;
 use std::sync::Arc;
 
 /// What the providers that have been asked so far have answered.

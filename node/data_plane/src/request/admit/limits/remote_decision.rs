@@ -3,16 +3,14 @@
 //! node decides from its own counters, unless the limit is configured to deny requests during a
 //! partition.
 
-use crate::{
-    membership::cluster_node::{ClusterNode, RemoteDecisionResult},
-    outbound::redis::RedisStore,
-    request::{
-        environment::RequestEnvironment, rejection::Rejection, state::limit_result::LimitResult,
-    },
+use crate::request::{
+    environment::RequestEnvironment, rejection::Rejection, state::limit_result::LimitResult,
 };
 use actors::limiter::{Decision, LimitCheck, LimitVerdict, Limiter, RemoteVerdict};
 use cluster::World;
 use config::{PartitionPolicy, StrictMode};
+use membership::cluster_node::{ClusterNode, RemoteDecisionResult};
+use outbound::redis::RedisStore;
 use std::time::Instant;
 
 /// What can decide a rate limit check: this node's limiter, the cluster member that owns the rate

@@ -1,29 +1,27 @@
 //! Reads whole bodies of requests and responses, within the node's memory budget for bodies.
 
-use crate::{
-    bodies::{fault::BodyFault, memory::MemoryBudget},
-    live::snapshot::LiveRoute,
-    outbound::request_body::UploadBody,
-    protocol::incoming_body::IncomingBody,
-    request::{
-        features::whole_response::WholeBody,
-        rejection::Rejection,
-        send::upload,
-        state::{
-            context::RequestContext, response_body::ResponseBody, upstream_request::UpstreamRequest,
-        },
+use crate::request::{
+    features::whole_response::WholeBody,
+    rejection::Rejection,
+    send::upload,
+    state::{
+        context::RequestContext, response_body::ResponseBody, upstream_request::UpstreamRequest,
     },
 };
+use bodies::{fault::BodyFault, memory::MemoryBudget};
 use bytes::Bytes;
 use config::WHOLE_BODY_MAX;
 use http::Response;
 use http_body::Body;
 use http_body_util::BodyExt as _;
+use live::snapshot::LiveRoute;
+use outbound::request_body::UploadBody;
+use protocol::incoming_body::IncomingBody;
 use std::mem;
 
 /// Takes the whole body out of a request. `too_large` is the fault to report if it has more than
 /// `size_max` bytes.
-pub(in crate::request) async fn read_request(
+pub(crate) async fn read_request(
     request: &mut UpstreamRequest,
     size_max: usize,
     too_large: BodyFault,
@@ -33,7 +31,7 @@ pub(in crate::request) async fn read_request(
 }
 
 /// Returns the whole body of a request, and leaves it in `body` for the next reader.
-pub(in crate::request) async fn read_in_place(
+pub(crate) async fn read_in_place(
     body: &mut IncomingBody,
     live: &LiveRoute,
     context: &mut RequestContext,
@@ -57,7 +55,7 @@ pub(in crate::request) async fn read_in_place(
 }
 
 /// Takes the whole body out of a response, for a processor.
-pub(in crate::request) async fn read_response(
+pub(crate) async fn read_response(
     response: &mut Response<ResponseBody>,
     size_max: u64,
     context: &mut RequestContext,

@@ -4,16 +4,12 @@
 //! could otherwise use them to send a field that the route removes or sets.
 
 use super::incoming::IncomingRequest;
-use crate::{
-    bodies::json_edit::{self, EditRules},
-    protocol::{
-        request_target::unescape,
-        transcoding::{CallRefusal, Transcoder},
-    },
-};
+use bodies::json_edit::{self, EditRules};
 use config::{BodyStep, JsonEdits, JsonPath, JsonSetValue, JsonStep};
 use http::uri::PathAndQuery;
+use protocol::request_target::unescape;
 use serde_json::Value;
+use transcoding::{CallRefusal, Transcoder};
 
 impl IncomingRequest<'_> {
     /// Returns the request target after the route's body edits, or `None` if it stays as it is.

@@ -2,19 +2,17 @@
 //! `shoal diff --impact`.
 
 use super::{incoming::IncomingRequest, own_response, reading_for};
-use crate::{
-    bodies::{
-        content_head,
-        memory::MemoryBudget,
-        work::{self, BodyReading, BodyRules, BodyWork},
-    },
-    request::{rejection::Rejection, state::admitted::AdmittedRequest},
-    telemetry::request_id::RequestId,
+use crate::request::{rejection::Rejection, state::admitted::AdmittedRequest};
+use bodies::{
+    content_head,
+    memory::MemoryBudget,
+    work::{self, BodyReading, BodyRules, BodyWork},
 };
 use bytes::Bytes;
 use config::{ApiParameter, BodySchema, BodyStep, LimitMode};
 use http::{HeaderMap, HeaderValue, header, request::Parts};
 use std::sync::Arc;
+use telemetry::request_id::RequestId;
 
 /// What `shoal explain` reports for a request that passes a route's body validation: the edited
 /// body, and violations in shadow mode.

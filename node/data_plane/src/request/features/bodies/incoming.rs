@@ -4,28 +4,26 @@
 //! A check in shadow mode reports a violation, but lets the request pass.
 
 use super::variables::RequestValues;
-use crate::{
-    bodies::{
-        content_head::ContentHead,
-        fault::{BodyFault, VIOLATIONS_MAX},
-        memory::MemoryBudget,
-        parameters::{self, QueryPairs, Sent},
-        work::{BodyRules, BodySide, BodyWork},
-    },
-    live::snapshot::LiveRoute,
-    outbound::added_headers::added_names,
-    protocol::transcoding::{self, ConnectForm},
-    request::{
-        rejection::Rejection,
-        state::admitted::{AdmittedRequest, ResolvedAction},
-        values::{cookies, template_context::TemplateContext},
-    },
-    telemetry::request_id::RequestId,
+use crate::request::{
+    rejection::Rejection,
+    state::admitted::{AdmittedRequest, ResolvedAction},
+    values::{cookies, template_context::TemplateContext},
+};
+use bodies::{
+    content_head::ContentHead,
+    fault::{BodyFault, VIOLATIONS_MAX},
+    memory::MemoryBudget,
+    parameters::{self, QueryPairs, Sent},
+    work::{BodyRules, BodySide, BodyWork},
 };
 use bytes::Bytes;
 use config::{ApiParameter, LimitMode, ParameterPlace, Route, RouteOperation, is_identity_header};
 use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
+use live::snapshot::LiveRoute;
+use outbound::added_headers::added_names;
 use std::sync::Arc;
+use telemetry::request_id::RequestId;
+use transcoding::ConnectForm;
 
 const NO_OPERATION: &str = "operation not found in the OpenAPI document";
 

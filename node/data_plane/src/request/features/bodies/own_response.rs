@@ -1,21 +1,19 @@
 //! Writes the response of a route with `respond.template`.
 
 use super::{threads::run_on_thread, variables::RequestValues};
-use crate::{
-    bodies::{fault::BodyFault, work},
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::{Rejection, ValueRefusal},
-        state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
-        values::{template_context::TemplateContext, transform},
-    },
-    telemetry::request_id::RequestId,
+use crate::request::{
+    rejection::{Rejection, ValueRefusal},
+    state::{admitted::AdmittedRequest, context::RequestContext, response_body::ResponseBody},
+    values::{template_context::TemplateContext, transform},
 };
+use bodies::{fault::BodyFault, work};
 use config::{BodyTemplate, DirectResponse, TemplateFailure};
 use http::{HeaderMap, HeaderValue, Response, header, request::Parts};
+use live::snapshot::LiveRoute;
 use minijinja::Value;
+use telemetry::request_id::RequestId;
 
-pub(in crate::request) async fn own_response(
+pub(crate) async fn own_response(
     respond: &DirectResponse,
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,

@@ -7,29 +7,27 @@ use super::{
     threads::run_body_work,
     variables::RequestValues,
 };
-use crate::{
-    bodies::{
-        content_head::{self, ContentHead},
-        entity_tags,
-        fault::BodyFault,
-        memory::MemoryBudget,
-        work::{BodyReading, BodyRules, BodySide},
+use crate::request::{
+    features::whole_response,
+    rejection::Rejection,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        response_body::{ResponseBody, ResponseError},
     },
-    live::snapshot::BodyResult,
-    request::{
-        features::whole_response,
-        rejection::Rejection,
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            response_body::{ResponseBody, ResponseError},
-        },
-    },
+};
+use bodies::{
+    content_head::{self, ContentHead},
+    entity_tags,
+    fault::BodyFault,
+    memory::MemoryBudget,
+    work::{BodyReading, BodyRules, BodySide},
 };
 use bytes::Bytes;
 use config::BodyStep;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http_body::Body as _;
+use live::snapshot::BodyResult;
 use std::borrow::Cow;
 
 /// The most bytes that are read and discarded from an error response that cannot be edited, so that
@@ -45,7 +43,7 @@ enum EditFailure {
 /// Returns the suffix that the `ETag` of an edited response gets, so that the tag changes whenever
 /// the route's edits do. If the edits write values about the caller, it depends on those too.
 /// `None` if the route edits no response.
-pub(in crate::request) fn tag_suffix<'a>(
+pub(crate) fn tag_suffix<'a>(
     admitted: &AdmittedRequest<'a>,
     context: &RequestContext,
 ) -> Option<Cow<'a, str>> {
@@ -69,7 +67,7 @@ pub(in crate::request) fn tag_suffix<'a>(
 
 /// Applies the route's edits to a response. If they fail, a successful response becomes a
 /// rejection, and any other is sent without its body.
-pub(in crate::request) async fn change_response(
+pub(crate) async fn change_response(
     response: &mut Response<ResponseBody>,
     admitted: &AdmittedRequest<'_>,
     context: &mut RequestContext,

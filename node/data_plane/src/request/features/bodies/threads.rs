@@ -1,11 +1,9 @@
 //! Runs work on a body at once if it is quick, and otherwise on another thread.
 
-use crate::{
-    bodies::{
-        fault::BodyFault,
-        work::{BodyWork, WorkedBody},
-    },
-    request::state::context::RequestContext,
+use crate::request::state::context::RequestContext;
+use bodies::{
+    fault::BodyFault,
+    work::{BodyWork, WorkedBody},
 };
 use bytes::Bytes;
 use cluster::offload;
@@ -26,7 +24,7 @@ pub(super) async fn run_body_work(
 
 /// Runs slow work on a body in another thread, so that it does not block a worker. At most
 /// `THREADS_MAX` run at once.
-pub(in crate::request) async fn run_on_thread<T: Send + 'static>(
+pub(crate) async fn run_on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
     context: &RequestContext,
 ) -> T {
@@ -45,7 +43,7 @@ pub(in crate::request) async fn run_on_thread<T: Send + 'static>(
 
 /// Runs work whose time grows with the body: at once for a short one, and otherwise on another
 /// thread.
-pub(in crate::request) async fn work_on<T: Send + 'static>(
+pub(crate) async fn work_on<T: Send + 'static>(
     body: Bytes,
     work: impl FnOnce(&[u8]) -> T + Send + 'static,
     context: &RequestContext,

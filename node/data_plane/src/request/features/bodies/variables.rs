@@ -1,13 +1,11 @@
 //! Collects the request data that a route's body edits use: the values of `set`, and the variables
 //! of templates.
 
-use crate::{
-    bodies::{
-        memory::MemoryBudget,
-        template_values,
-        work::{BodyRules, BodyWork},
-    },
-    request::values::template_context::TemplateContext,
+use crate::request::values::template_context::TemplateContext;
+use bodies::{
+    memory::MemoryBudget,
+    template_values,
+    work::{BodyRules, BodyWork},
 };
 use bytes::Bytes;
 use config::{BodyStep, JsonSetValue, RequestVariable, ValueTemplate, ValueTemplatePart, percent};

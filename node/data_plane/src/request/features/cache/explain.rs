@@ -5,31 +5,30 @@ use super::{
     key::{KeyedRequest, template_context},
     lookup::Lookup,
 };
-use crate::{
-    cache::{
-        ResponseCache,
-        directives::RequestDirectives,
-        fetches::{FetchFailure, FetchKey},
-        key::KeyWriter,
-        outcome::{CacheResult, NotStored},
-        reuse::{ResponseAge, Reuse},
+use crate::request::{
+    send::token_exchange,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::AcceptedCaller,
+        head::Arrival,
     },
-    live::snapshot::LiveCache,
-    protocol::head_checks,
-    request::{
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::AcceptedCaller,
-            head::Arrival,
-        },
-        values::{credentials::remove_credentials, transform},
-    },
-    telemetry::request_id::RequestId,
+    values::{credentials::remove_credentials, transform},
 };
-use crate::{outbound::upstream_credentials::SubjectToken, request::send::token_exchange};
 use actors::credentials::api_keys::ApiKeyRegistry;
+use cache::{
+    ResponseCache,
+    directives::RequestDirectives,
+    fetches::{FetchFailure, FetchKey},
+    key::KeyWriter,
+    outcome::{CacheResult, NotStored},
+    reuse::{ResponseAge, Reuse},
+};
 use http::{HeaderMap, request::Parts};
+use live::snapshot::LiveCache;
+use outbound::upstream_credentials::SubjectToken;
+use protocol::head_checks;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use telemetry::request_id::RequestId;
 
 /// What the cache would do with a request.
 #[derive(Default)]

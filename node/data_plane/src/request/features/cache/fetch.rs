@@ -4,45 +4,43 @@
 mod download;
 
 use super::{key::is_unknown, miss::is_error};
-use crate::{
-    cache::{
-        coming_body::{BodyPiece, BodyReader as _},
-        conditions::Conditions,
-        fetches::{FetchFailure, FetchKey, FetchLead, Offer},
-        key::CacheKey,
-        outcome::NotStored,
-        store::{Item, Reservation},
-        stored_response::{StoredBody, StoredHead, StoredResponse},
-        storing::{self, Freshness, StoringTerms},
-        tags::{self, Tag},
-        tier::TierLease,
-        vary,
+use crate::request::{
+    environment::RequestEnvironment,
+    rejection::Rejection,
+    send::{forward::ForwardContext, outgoing::OwnRequest},
+    state::{
+        attempts::Attempts,
+        caller_tokens::CallerTokens,
+        prepared::Outgoing,
+        response_body::{ResponseBody, relayed_body::Relay},
+        upstream_request::AttemptBody,
     },
-    live::snapshot::{LiveCache, LiveDestination, LiveRoute, Snapshot},
-    protocol::{head_checks, incoming_body::InterimResponses},
-    request::{
-        environment::RequestEnvironment,
-        rejection::Rejection,
-        send::{forward::ForwardContext, outgoing::OwnRequest},
-        state::{
-            attempts::Attempts,
-            caller_tokens::CallerTokens,
-            prepared::Outgoing,
-            response_body::{ResponseBody, relayed_body::Relay},
-            upstream_request::AttemptBody,
-        },
-    },
-    telemetry::{request_id::RequestId, traces::Trace},
 };
 use actors::service::choice::Affinity;
 use bytes::Bytes;
+use cache::{
+    coming_body::{BodyPiece, BodyReader as _},
+    conditions::Conditions,
+    fetches::{FetchFailure, FetchKey, FetchLead, Offer},
+    key::CacheKey,
+    outcome::NotStored,
+    store::{Item, Reservation},
+    stored_response::{StoredBody, StoredHead, StoredResponse},
+    storing::{self, Freshness, StoringTerms},
+    tags::{self, Tag},
+    tier::TierLease,
+    vary,
+};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts,
     uri::PathAndQuery,
 };
 use http_body::Body as _;
+use live::snapshot::{LiveCache, LiveDestination, LiveRoute, Snapshot};
 use proto::cache::HEAD_BYTES_MAX;
+use protocol::{head_checks, incoming_body::InterimResponses};
 use std::{sync::Arc, time::Instant};
+use telemetry::{request_id::RequestId, traces::Trace};
 use tokio::sync::oneshot;
 
 /// One request to an endpoint whose response may be stored, with all that its task needs.

@@ -3,23 +3,21 @@
 //! a response, or when a queue delivers the request.
 
 use super::key::{public_host, template_context};
-use crate::{
-    cache::tags::{self, Tag},
-    protocol::{caller_address::X_FORWARDED_HOST, request_target},
-    queues::Message,
-    request::state::{
-        admitted::{AdmittedRequest, ResolvedAction},
-        context::RequestContext,
-        pending_purge::PendingPurge,
-    },
+use crate::request::state::{
+    admitted::{AdmittedRequest, ResolvedAction},
+    context::RequestContext,
+    pending_purge::PendingPurge,
 };
+use cache::tags::{self, Tag};
 use config::Route;
 use http::{HeaderName, HeaderValue, Method, header};
+use protocol::{caller_address::X_FORWARDED_HOST, request_target};
+use queues::Message;
 use std::{fmt::Write as _, sync::Arc};
 
 /// The internal header of a queued message that says what to purge from the cache: the caller's
 /// path and then the hashes of the route's tags, as in `/orders/7 9f3a1c`. It is not delivered.
-pub(in crate::request) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static("x-shoal-purge");
+pub(crate) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static("x-shoal-purge");
 
 /// Whether a request may change something. Any method that is not known to be safe may.
 #[inline]
@@ -32,10 +30,7 @@ pub(super) fn is_write(method: &Method, route: &Route) -> bool {
 }
 
 impl PendingPurge {
-    pub(in crate::request) fn of_request(
-        admitted: &AdmittedRequest<'_>,
-        context: &RequestContext,
-    ) -> Self {
+    pub(crate) fn of_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
         let checked = &admitted.checked;
         let template = template_context(admitted, context.request_id());
         let route = &admitted.live_route.route;
@@ -59,7 +54,7 @@ impl PendingPurge {
 
     /// Returns the `x-shoal-purge` value for a queued request. `None` if the message's own path
     /// says what to purge, because the route neither rewrites the path nor has `purge` tags.
-    pub(in crate::request) fn note(
+    pub(crate) fn note(
         admitted: &AdmittedRequest<'_>,
         context: &RequestContext,
     ) -> Option<HeaderValue> {
@@ -84,7 +79,7 @@ impl PendingPurge {
 
     /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is
     /// the route of the queue's deliveries.
-    pub(in crate::request) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
+    pub(crate) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
         let note = message
             .headers
             .get(X_SHOAL_PURGE)

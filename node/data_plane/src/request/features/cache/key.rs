@@ -11,28 +11,26 @@
 //! Any header whose meaning is not known may be a credential, too. So a response that is not marked
 //! `public` varies by all of them.
 
-use crate::{
-    cache::{
-        conditions,
-        fetches::FetchKey,
-        key::KeyWriter,
-        outcome::NotStored,
-        tags::{self, Tag},
-    },
-    live::snapshot::{LiveCache, LiveRoute, LiveService},
-    outbound::{upstream::signs_in_connection, upstream_credentials::ServiceCredentials},
-    protocol::{
-        head_checks,
-        known_headers::{is_of_transit, is_standard},
-        request_target::merge_slashes,
-    },
-    request::{
-        send::endpoint_cookie,
-        state::{admitted::AdmittedRequest, context::AcceptedCaller, head::CheckedRequest},
-        values::{caller::Caller, credentials::ServiceHeaders, template_context::TemplateContext},
-    },
-    telemetry::request_id::RequestId,
+use crate::request::{
+    send::endpoint_cookie,
+    state::{admitted::AdmittedRequest, context::AcceptedCaller, head::CheckedRequest},
+    values::{caller::Caller, credentials::ServiceHeaders, template_context::TemplateContext},
 };
+use cache::{
+    conditions,
+    fetches::FetchKey,
+    key::KeyWriter,
+    outcome::NotStored,
+    tags::{self, Tag},
+};
+use live::snapshot::{LiveCache, LiveRoute, LiveService};
+use outbound::{upstream::signs_in_connection, upstream_credentials::ServiceCredentials};
+use protocol::{
+    head_checks,
+    known_headers::{is_of_transit, is_standard},
+    request_target::merge_slashes,
+};
+use telemetry::request_id::RequestId;
 
 use config::{
     CachePolicy, CacheSharing, GatewayConfig, HeaderEditValue, RequestVariable, Secret,

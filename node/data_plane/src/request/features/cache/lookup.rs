@@ -1,14 +1,11 @@
 //! Finds the stored response for a request.
 
-use crate::{
-    cache::{
-        ResponseCache, Usable, fetches::FetchKey, store::Item, stored_response::StoredResponse,
-        vary,
-    },
-    live::snapshot::LiveCache,
-    outbound::added_headers::added_names,
+use cache::{
+    ResponseCache, Usable, fetches::FetchKey, store::Item, stored_response::StoredResponse, vary,
 };
 use http::{HeaderMap, HeaderName};
+use live::snapshot::LiveCache;
+use outbound::added_headers::added_names;
 use std::{borrow::Cow, sync::Arc, time::Instant};
 
 pub(super) struct Lookup<'a> {

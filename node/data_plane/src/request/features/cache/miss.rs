@@ -11,31 +11,29 @@ use super::{
     lookup::{Found, Lookup},
     respond,
 };
-use crate::{
-    cache::{
-        Usable,
-        conditions::{self, Conditions},
-        directives::RequestDirectives,
-        fetches::{AwaitedFetch, FetchFailure, FetchKey, FetchLead, Offer, STALLED_AFTER, Turn},
-        outcome::{CacheOutcome, CacheResult, ForwardReason, NotStored},
-        reuse::{ResponseAge, Reuse},
-        storing::{self, StoringTerms},
-        tags::Tag,
-        tier::{SharedItem, TierAnswer, TierLease, TierQuestion},
-        vary,
-    },
-    live::snapshot::LiveCache,
-    request::{
-        environment::RequestEnvironment,
-        features::overload,
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward,
-            response_body::ResponseBody,
-        },
+use crate::request::{
+    environment::RequestEnvironment,
+    features::overload,
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward,
+        response_body::ResponseBody,
     },
 };
+use cache::{
+    Usable,
+    conditions::{self, Conditions},
+    directives::RequestDirectives,
+    fetches::{AwaitedFetch, FetchFailure, FetchKey, FetchLead, Offer, STALLED_AFTER, Turn},
+    outcome::{CacheOutcome, CacheResult, ForwardReason, NotStored},
+    reuse::{ResponseAge, Reuse},
+    storing::{self, StoringTerms},
+    tags::Tag,
+    tier::{SharedItem, TierAnswer, TierLease, TierQuestion},
+    vary,
+};
 use http::{HeaderMap, Method, Response, StatusCode, header};
+use live::snapshot::LiveCache;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

@@ -7,22 +7,20 @@ use super::{
     find_or_fetch_under,
     key::{is_cut_off, named_tags, public_host, template_context},
 };
-use crate::{
-    cache::fetches::FetchKey,
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward,
-            response_body::ResponseBody,
-        },
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward,
+        response_body::ResponseBody,
     },
 };
+use cache::fetches::FetchKey;
 use config::LookupConfig;
 use http::Response;
 
 /// Returns `None` if the lookup has to be sent without the cache. `admitted` is the caller's
 /// request, and `context` that of the lookup.
-pub(in crate::request) async fn answer_lookup(
+pub(crate) async fn answer_lookup(
     lookup: &LookupConfig,
     forward: &PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,

@@ -1,31 +1,29 @@
 //! Builds the caller's response from a cached one, and reports the cache status in it (RFC 9211).
 
-use crate::{
-    cache::{
-        coming_body::ComingBody,
-        conditions::{Conditions, Selection},
-        outcome::{CacheOutcome, CacheResult, ForwardReason},
-        stored_response::StoredResponse,
-        tags::Tag,
-    },
-    live::snapshot::LiveRoute,
-    request::{
-        rejection::Rejection,
-        state::response_body::{ResponseBody, relayed_body::Relay},
-    },
+use crate::request::{
+    rejection::Rejection,
+    state::response_body::{ResponseBody, relayed_body::Relay},
 };
 use bytes::Bytes;
+use cache::{
+    coming_body::ComingBody,
+    conditions::{Conditions, Selection},
+    outcome::{CacheOutcome, CacheResult, ForwardReason},
+    stored_response::StoredResponse,
+    tags::Tag,
+};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use live::snapshot::LiveRoute;
 use smallvec::SmallVec;
 use std::time::Duration;
 
 /// A response extension that identifies the complete cached body being sent, so that what is
 /// made of it can be cached, too: its compressed forms, or the values of a lookup.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct StoredBodyId {
-    pub(in crate::request) id: u64,
+pub(crate) struct StoredBodyId {
+    pub(crate) id: u64,
     /// The route's purge tag, which the compressed forms get too.
-    pub(in crate::request) route: Tag,
+    pub(crate) route: Tag,
 }
 
 /// Builds the response to a request from a stored one: all of it, a range of it, or a 304.
@@ -125,7 +123,7 @@ pub(super) fn from_streamed(
     }
 }
 
-pub(in crate::request) fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
+pub(crate) fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
     for name in [
         header::CONTENT_LENGTH,
         header::CONTENT_TYPE,

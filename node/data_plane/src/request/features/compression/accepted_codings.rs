@@ -1,7 +1,7 @@
 //! Which content codings a caller accepts (RFC 9110 section 12.5.3).
 
-use crate::protocol::content_coding::ContentCoding;
 use http::{HeaderMap, header};
+use protocol::content_coding::ContentCoding;
 use std::cmp::Reverse;
 use strum::{EnumCount as _, VariantArray};
 
@@ -10,7 +10,7 @@ const WEIGHT_MAX: u16 = 1000;
 
 /// The weights of `Accept-Encoding`, in thousandths. 0 means that a coding is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(in crate::request) struct AcceptedCodings {
+pub(crate) struct AcceptedCodings {
     /// The weight of each coding, in the order of the variants of [`ContentCoding`].
     weights: [u16; ContentCoding::COUNT],
     /// The weight of `identity`, an uncompressed response. `None` if the caller gives none: it then
@@ -22,7 +22,7 @@ impl AcceptedCodings {
     /// Parses `Accept-Encoding`. Without the field no coding is accepted: the standard allows any
     /// then, but many such callers can decode none. Entries that cannot be understood accept
     /// nothing either.
-    pub(in crate::request) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let mut named = [None; ContentCoding::COUNT];
         let mut original = None;
         let mut wildcard = None;
@@ -72,18 +72,18 @@ impl AcceptedCodings {
         self.original.unwrap_or_default().max(1)
     }
 
-    pub(in crate::request) fn accepts(&self, coding: ContentCoding) -> bool {
+    pub(crate) fn accepts(&self, coding: ContentCoding) -> bool {
         self.weight(coding) > 0
     }
 
     /// Whether a response without a coding is not acceptable.
-    pub(in crate::request) fn refuses_original(&self) -> bool {
+    pub(crate) fn refuses_original(&self) -> bool {
         self.original == Some(0)
     }
 
     /// Returns the codings that the caller weights at least as high as no compression, the best
     /// first.
-    pub(in crate::request) fn in_order(&self) -> Vec<ContentCoding> {
+    pub(crate) fn in_order(&self) -> Vec<ContentCoding> {
         let mut codings = ContentCoding::VARIANTS.to_vec();
         codings.retain(|coding| self.weight(*coding) >= self.weight_min());
         codings.sort_by_key(|coding| Reverse(self.weight(*coding)));
@@ -92,7 +92,7 @@ impl AcceptedCodings {
 
     /// The coding that the caller prefers. `None` if it accepts none, or prefers a response without
     /// one.
-    pub(in crate::request) fn preferred(&self) -> Option<ContentCoding> {
+    pub(crate) fn preferred(&self) -> Option<ContentCoding> {
         // Of codings with equal weights, the first variant wins. `max_by_key` returns the last, so
         // the order is reversed.
         let codings = ContentCoding::VARIANTS.iter().copied().rev();

@@ -1,32 +1,28 @@
 //! Translates the response of a gRPC service into the form that the caller expects.
 
 use super::is_about_encoding;
-use crate::{
-    protocol::{
-        header_map::remove_all,
-        transcoding::{
-            self, AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage,
-            StreamForm, WholeAnswer, end_of_stream, error_json,
-        },
-    },
-    request::{
-        features::cost,
-        rejection::Rejection,
-        state::{
-            context::RequestContext,
-            grpc_web::WebForm,
-            prepared::{JsonCall, PendingCall, PreparedAction},
-            response_body::{
-                ResponseBody,
-                translated_body::{Answers, CallContext, CallUpload, TranslatedBody},
-            },
+use crate::request::{
+    features::cost,
+    rejection::Rejection,
+    state::{
+        context::RequestContext,
+        grpc_web::WebForm,
+        prepared::{JsonCall, PendingCall, PreparedAction},
+        response_body::{
+            ResponseBody,
+            translated_body::{Answers, CallContext, CallUpload, TranslatedBody},
         },
     },
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response::Parts};
 use http_body::{Body, Frame};
+use protocol::header_map::remove_all;
 use std::{future::poll_fn, pin::Pin};
+use transcoding::{
+    AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage, StreamForm,
+    WholeAnswer, end_of_stream, error_json,
+};
 
 const STATUS: &str = "grpc-status";
 
@@ -38,7 +34,7 @@ const NO_PREFIX: &str = "";
 /// Whether the response needs gRPC handling: it has to be translated from gRPC, or the request body
 /// is still being uploaded, so that shoal may have to end the call with a status of its own.
 #[inline]
-pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
+pub(crate) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
     matches!(
         action,
         PreparedAction::Forward(forward) if forward.call.is_some() || context.has_unread_upload()
@@ -46,7 +42,7 @@ pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &Request
 }
 
 /// Translates the response to a gRPC call into the form that its caller expects.
-pub(in crate::request) async fn finish(
+pub(crate) async fn finish(
     action: &mut PreparedAction<'_>,
     response: &mut Response<ResponseBody>,
     context: &RequestContext,
@@ -70,7 +66,7 @@ pub(in crate::request) async fn finish(
 impl PendingCall {
     /// Translates the endpoint's response for the caller. The result is complete if the method
     /// sends one message, and is streamed otherwise.
-    pub(in crate::request) async fn finish(
+    pub(crate) async fn finish(
         self,
         response: Response<ResponseBody>,
         context: CallContext<'_>,

@@ -3,23 +3,21 @@
 //!
 //! With TLS their names begin with `__Host-`, so that no other host of the domain can set them.
 
-use crate::{
-    cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL},
-    live::{
-        auth::{HeaderEdit, LiveLogin},
-        snapshot::UsedLogin,
+use crate::request::{
+    state::{
+        context::RequestContext,
+        login_visit::{LoginCookies, LoginVisit, Site},
     },
-    request::{
-        state::{
-            context::RequestContext,
-            login_visit::{LoginCookies, LoginVisit, Site},
-        },
-        values::cookies::{all_cookies, take_cookies},
-    },
+    values::cookies::{all_cookies, take_cookies},
 };
 use actors::credentials::session::{Browser, PENDING_MAX, Session, SessionFault};
+use cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL};
 use config::LOGIN_COOKIE_PREFIX;
 use http::{HeaderMap, HeaderValue, header};
+use live::{
+    auth::{HeaderEdit, LiveLogin},
+    snapshot::UsedLogin,
+};
 use memchr::memmem::Finder;
 use std::sync::LazyLock;
 
@@ -40,10 +38,10 @@ const START: &str = "start-";
 /// proxies limit the size of its head. The rest expire.
 const REMOVED_MAX: usize = 16;
 
-pub(in crate::request) const NO_KEYRING: &str = "the node has not received the cluster keyring yet";
+pub(crate) const NO_KEYRING: &str = "the node has not received the cluster keyring yet";
 
 /// Reads and sets the browser login cookies of one authentication provider on one host.
-pub(in crate::request) struct CookieJar<'a> {
+pub(crate) struct CookieJar<'a> {
     pub(super) login: &'a LiveLogin,
     pub(super) site: &'a Site,
     pub(super) sent: &'a LoginCookies,
@@ -51,7 +49,7 @@ pub(in crate::request) struct CookieJar<'a> {
 
 /// Why a session cannot be written into cookies.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::request) enum SessionCookieError {
+pub(crate) enum SessionCookieError {
     #[error("{}", NO_KEYRING)]
     NoKeyring,
     /// `largest` names a token or a claim, without its value.
@@ -86,7 +84,7 @@ impl CookieJar<'_> {
     }
 
     /// Reads the cookies that identify the browser while its logins are in progress.
-    pub(in crate::request) fn browsers(&self) -> Vec<Browser> {
+    pub(crate) fn browsers(&self) -> Vec<Browser> {
         let prefix = self.name(START);
         self.sent
             .0
@@ -99,7 +97,7 @@ impl CookieJar<'_> {
     /// Reads the login session from the cookies, whatever its age. Fails if a logout has ended it.
     /// The flag says whether the cookie's encryption (its seal) is current; if not, the cookie has
     /// to be set again.
-    pub(in crate::request) fn session(&self) -> Result<(Session, bool), SessionFault> {
+    pub(crate) fn session(&self) -> Result<(Session, bool), SessionFault> {
         let (session, has_current_seal) = self.open()?;
         if self.is_signed_out(&session) {
             return Err(SessionFault::SignedOut);
@@ -108,7 +106,7 @@ impl CookieJar<'_> {
     }
 
     /// Returns the login session in the cookies if a logout has ended it, and otherwise `None`.
-    pub(in crate::request) fn signed_out_session(&self) -> Option<Session> {
+    pub(crate) fn signed_out_session(&self) -> Option<Session> {
         let (session, _) = self.open().ok()?;
         self.is_signed_out(&session).then_some(session)
     }
@@ -137,7 +135,7 @@ impl CookieJar<'_> {
             .ok_or(SessionFault::Damaged)
     }
 
-    pub(in crate::request) fn set_browser(&self, browser: &Browser, context: &mut RequestContext) {
+    pub(crate) fn set_browser(&self, browser: &Browser, context: &mut RequestContext) {
         self.set(
             &format!("{START}{}", browser.label()),
             &browser.to_string(),
@@ -148,7 +146,7 @@ impl CookieJar<'_> {
 
     /// Applies `change` to the latest of the cookies that identify the browser during logins, and
     /// removes the other such cookies, which other tabs have created.
-    pub(in crate::request) fn keep_one_browser(
+    pub(crate) fn keep_one_browser(
         &self,
         change: impl FnOnce(&Browser) -> Browser,
         context: &mut RequestContext,
@@ -172,7 +170,7 @@ impl CookieJar<'_> {
 
     /// Returns the first of these login sessions that fits into cookies, if need be without its ID
     /// token. `Err` says why none does, for operators.
-    pub(in crate::request) fn first_that_fits(
+    pub(crate) fn first_that_fits(
         &self,
         sessions: impl Iterator<Item = Session>,
         context: &mut RequestContext,
@@ -224,7 +222,7 @@ impl CookieJar<'_> {
     }
 
     /// Sets the cookies of a session. `Err` tells operators why that is not possible.
-    pub(in crate::request) fn set_session(
+    pub(crate) fn set_session(
         &self,
         session: &Session,
         now: u64,
@@ -248,7 +246,7 @@ impl CookieJar<'_> {
         Ok(())
     }
 
-    pub(in crate::request) fn remove_session(&self, edits: &mut Vec<HeaderEdit>) {
+    pub(crate) fn remove_session(&self, edits: &mut Vec<HeaderEdit>) {
         self.remove(FIRST_PART, edits);
         self.remove_parts(1, edits);
     }
@@ -291,7 +289,7 @@ impl CookieJar<'_> {
 
 impl LoginCookies {
     /// Removes the login cookies from a request, and returns them. `None` if it has none.
-    pub(in crate::request) fn take(headers: &mut HeaderMap) -> Option<Box<Self>> {
+    pub(crate) fn take(headers: &mut HeaderMap) -> Option<Box<Self>> {
         let taken = take_cookies(headers, is_login_cookie);
         if taken.is_empty() {
             None
@@ -302,10 +300,7 @@ impl LoginCookies {
 
     /// Whether the request has the first cookie of a login session, with encrypted content that
     /// `is_known` accepts.
-    pub(in crate::request) fn has_session(
-        headers: &HeaderMap,
-        is_known: impl Fn(&[u8]) -> bool,
-    ) -> bool {
+    pub(crate) fn has_session(headers: &HeaderMap, is_known: impl Fn(&[u8]) -> bool) -> bool {
         // Most requests have no login cookie, and one search for the prefix shows that faster than
         // splitting the cookies.
         static PREFIX: LazyLock<Finder<'static>> =
@@ -330,7 +325,7 @@ fn is_login_cookie(name: &[u8]) -> bool {
 }
 
 impl LoginVisit {
-    pub(in crate::request) fn jar<'a>(&'a self, used: &'a UsedLogin) -> CookieJar<'a> {
+    pub(crate) fn jar<'a>(&'a self, used: &'a UsedLogin) -> CookieJar<'a> {
         CookieJar {
             login: &used.login,
             site: &self.site,
@@ -339,7 +334,7 @@ impl LoginVisit {
     }
 
     /// The id of the browser's session, if that has not ended.
-    pub(in crate::request) fn session_id(&self, used: &UsedLogin, now: u64) -> Option<u64> {
+    pub(crate) fn session_id(&self, used: &UsedLogin, now: u64) -> Option<u64> {
         let (session, _) = self.jar(used).session().ok()?;
         (now < session.ends(&used.login.policy)).then_some(session.id)
     }

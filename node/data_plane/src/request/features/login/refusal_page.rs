@@ -2,19 +2,17 @@
 //! do next. The status, error code and headers are the same as for a script.
 
 use super::is_navigation;
-use crate::{
-    live::snapshot::{LiveProvider, LiveRoute},
-    request::{
-        features::plain_page::{help_line, plain_page},
-        rejection::Rejection,
-        state::{context::RequestContext, response_body::ResponseBody},
-    },
+use crate::request::{
+    features::plain_page::{help_line, plain_page},
+    rejection::Rejection,
+    state::{context::RequestContext, response_body::ResponseBody},
 };
 use actors::credentials::identity::AccessDenial;
 use config::{LoginPolicy, percent};
 use http::{HeaderMap, Method, Response, StatusCode, request::Parts, uri::PathAndQuery};
+use live::snapshot::{LiveProvider, LiveRoute};
 
-pub(in crate::request) struct RefusalPage {
+pub(crate) struct RefusalPage {
     title: &'static str,
     /// The content of the page, as HTML.
     content: String,
@@ -24,7 +22,7 @@ impl RefusalPage {
     /// Returns the page that explains a rejection to the user. `None` if the request is not a
     /// browser's navigation, if the rejection has nothing to do with a login, or if the route's
     /// `errors` has its own page for it.
-    pub(in crate::request) fn of(
+    pub(crate) fn of(
         rejection: &Rejection,
         parts: &Parts,
         context: &RequestContext,
@@ -64,7 +62,7 @@ impl RefusalPage {
         })
     }
 
-    pub(in crate::request) fn replace_body(
+    pub(crate) fn replace_body(
         self,
         response: &mut Response<ResponseBody>,
         context: &RequestContext,
@@ -164,7 +162,7 @@ fn provider_and_case<'l>(
 }
 
 /// Returns the URL that begins a login and then returns to the page `to`, escaped for use in HTML.
-pub(in crate::request) fn start_link(provider: &str, policy: &LoginPolicy, to: &str) -> String {
+pub(crate) fn start_link(provider: &str, policy: &LoginPolicy, to: &str) -> String {
     format!(
         "{}/start?provider={}&amp;to={}",
         policy.path,

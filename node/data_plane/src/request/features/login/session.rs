@@ -1,16 +1,9 @@
 //! Authenticates a caller by its session cookie, and refreshes the session when that is due.
 
 use super::cookies::{CookieJar, SessionCookieError};
-use crate::{
-    live::{
-        auth::{GrantError, HeaderEdit, LiveLogin, RefreshRequest, RefreshingMember},
-        snapshot::{LiveProvider, UsedLogin},
-    },
-    outbound::upstream_credentials::secret_value,
-    request::{
-        environment::RequestEnvironment,
-        state::{context::RequestContext, head::CheckedRequest, login_visit::Site},
-    },
+use crate::request::{
+    environment::RequestEnvironment,
+    state::{context::RequestContext, head::CheckedRequest, login_visit::Site},
 };
 use actors::credentials::{
     identity::Identity,
@@ -18,6 +11,11 @@ use actors::credentials::{
 };
 use config::{Route, unix_seconds};
 use http::header;
+use live::{
+    auth::{GrantError, HeaderEdit, LiveLogin, RefreshRequest, RefreshingMember},
+    snapshot::{LiveProvider, UsedLogin},
+};
+use outbound::upstream_credentials::secret_value;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
@@ -38,10 +36,10 @@ const TEMPORARILY_UNUSABLE: Option<SessionFault> = None;
 
 /// A signed-in caller's identity, and the header edit that passes its access token on to the
 /// endpoint.
-pub(in crate::request) type SignedIn = (Arc<Identity>, Option<HeaderEdit>);
+pub(crate) type SignedIn = (Arc<Identity>, Option<HeaderEdit>);
 
 /// A login session from a request's cookies that has not ended, but may need a refresh.
-pub(in crate::request) struct ShownSession {
+pub(crate) struct ShownSession {
     session: Session,
     /// False if the cookie has to be encrypted again.
     has_current_seal: bool,
@@ -51,11 +49,11 @@ pub(in crate::request) struct ShownSession {
 
 impl ShownSession {
     /// Whether the session can be used as it is. Otherwise it goes to [`renew`].
-    pub(in crate::request) fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.has_current_seal && self.standing == Standing::Good
     }
 
-    pub(in crate::request) fn signed_in(mut self, login: &LiveLogin) -> SignedIn {
+    pub(crate) fn signed_in(mut self, login: &LiveLogin) -> SignedIn {
         let edit = match self.session.access.take() {
             Some(token) if login.policy.tokens.forward => secret_value(&format!("Bearer {token}"))
                 .map(|value| HeaderEdit::Set(header::AUTHORIZATION, value)),
@@ -68,7 +66,7 @@ impl ShownSession {
 }
 
 /// Reads the session from the request's cookies. Fails if there is none, or it has ended.
-pub(in crate::request) fn from_cookie(
+pub(crate) fn from_cookie(
     (provider, login): (&LiveProvider, &LiveLogin),
     route: Option<&Route>,
     checked: &CheckedRequest<'_>,
@@ -98,7 +96,7 @@ pub(in crate::request) fn from_cookie(
 /// Returns the header edits that remove an unreadable session cookie, so that the browser does not
 /// send it with every request.
 #[cold]
-pub(in crate::request) fn removal_of_cookie(
+pub(crate) fn removal_of_cookie(
     login: &LiveLogin,
     checked: &CheckedRequest<'_>,
 ) -> Vec<HeaderEdit> {
@@ -119,7 +117,7 @@ pub(in crate::request) fn removal_of_cookie(
 ///
 /// `Err(Some(_))` says why the session has ended. `Err(None)` means that it cannot be used at the
 /// moment, for example because the issuer is down, but may be later.
-pub(in crate::request) async fn renew(
+pub(crate) async fn renew(
     mut shown: ShownSession,
     (provider, login): (&LiveProvider, &Arc<LiveLogin>),
     (route, checked): (&Route, &CheckedRequest<'_>),

@@ -2,7 +2,7 @@
 //! status, its body and its final gRPC status.
 
 use super::body_copy;
-use crate::bodies::{
+use bodies::{
     comparison::Answer,
     content_head::ContentHead,
     copy::{BodyCopy, BodyWatcher, Copied},

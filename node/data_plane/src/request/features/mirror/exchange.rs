@@ -2,31 +2,29 @@
 //! of the route's own service.
 
 use super::answer_copy::{AnswerCopy, PendingAnswer};
-use crate::{
-    bodies::{
-        comparison::{Answer, Difference, DifferenceKind, tally::Compared},
-        copy::{BodyWatcher as _, Copied, CopyFailure},
-        memory::ReservedMemory,
+use crate::request::{
+    environment::RequestEnvironment,
+    send::{forward::ForwardContext, later_span::LaterSpan, outgoing::OwnRequest},
+    state::{
+        attempts::Attempts, caller_tokens::CallerTokens, prepared::Outgoing,
+        response_body::ResponseBody, upstream_request::AttemptBody,
     },
-    live::snapshot::{LiveDestination, LiveMirror, LiveRoute, LiveService, Snapshot},
-    request::{
-        environment::RequestEnvironment,
-        send::{forward::ForwardContext, later_span::LaterSpan, outgoing::OwnRequest},
-        state::{
-            attempts::Attempts, caller_tokens::CallerTokens, prepared::Outgoing,
-            response_body::ResponseBody, upstream_request::AttemptBody,
-        },
-    },
-    telemetry::{otlp::CallPurpose, request_id::RequestId, traces::SpanId},
 };
 use actors::service::{EndpointFailure, choice::Affinity};
 use api::mirror_report::CopyResult;
+use bodies::{
+    comparison::{Answer, Difference, DifferenceKind, tally::Compared},
+    copy::{BodyWatcher as _, Copied, CopyFailure},
+    memory::ReservedMemory,
+};
 use bytes::Bytes;
 use config::ApiDocument;
 use futures_util::{FutureExt as _, future::join_all};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, uri::PathAndQuery};
 use http_body_util::BodyExt as _;
+use live::snapshot::{LiveDestination, LiveMirror, LiveRoute, LiveService, Snapshot};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use telemetry::{otlp::CallPurpose, request_id::RequestId, traces::SpanId};
 use tokio::{
     sync::{OwnedSemaphorePermit, oneshot},
     time::{sleep, timeout},

@@ -1,14 +1,12 @@
 //! Refuses requests by their importance while the node itself is overloaded.
 
 use super::retry_after;
-use crate::{
-    live::pressure::{Pressure, PressureStep},
-    request::{rejection::Rejection, state::context::RequestContext},
-};
+use crate::request::{rejection::Rejection, state::context::RequestContext};
 use config::Importance;
+use live::pressure::{Pressure, PressureStep};
 
 #[inline]
-pub(in crate::request) fn admit(
+pub(crate) fn admit(
     context: &RequestContext,
     importance: impl FnOnce() -> Importance,
 ) -> Result<(), Rejection> {

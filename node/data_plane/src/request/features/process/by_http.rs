@@ -3,19 +3,17 @@
 //! failure of the processor.
 
 use super::{RequestInProcess, Stop, connection::Connection, error::ProcessorError};
-use crate::{
-    live::{
-        auth::{self, HeaderEdit},
-        snapshot::LiveProcessor,
-    },
-    outbound::request_body::ReplayBuffer,
-    request::state::{
-        context::RequestContext, response_body::ResponseBody, upstream_request::AttemptBody,
-    },
+use crate::request::state::{
+    context::RequestContext, response_body::ResponseBody, upstream_request::AttemptBody,
 };
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
+use live::{
+    auth::{self, HeaderEdit},
+    snapshot::LiveProcessor,
+};
+use outbound::request_body::ReplayBuffer;
 use std::sync::Arc;
 
 /// The maximum body size of a processor's refusal that is passed to the caller, in bytes. Every

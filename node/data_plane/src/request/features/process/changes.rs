@@ -2,25 +2,15 @@
 //! request head, and applies them. Each change is applied completely or not at all.
 
 use super::error::{ProcessedPathError, ProcessorError};
-use crate::{
-    live::{
-        auth::{self, HeaderEdit},
-        snapshot::LiveRoute,
+use crate::request::{
+    rejection::Rejection,
+    state::{
+        admitted::{AdmittedRequest, ResolvedAction},
+        context::RequestContext,
+        head::CheckedRequest,
     },
-    protocol::{
-        head_checks,
-        request_target::{self, NormalPath},
-    },
-    request::{
-        rejection::Rejection,
-        state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            head::CheckedRequest,
-        },
-        values::{
-            as_served, credentials::ServiceHeaders, template_context::TemplateContext, transform,
-        },
+    values::{
+        as_served, credentials::ServiceHeaders, template_context::TemplateContext, transform,
     },
 };
 use actors::credentials::identity::Identity;
@@ -29,8 +19,16 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts,
     uri::PathAndQuery,
 };
+use live::{
+    auth::{self, HeaderEdit},
+    snapshot::LiveRoute,
+};
 use proto::external_processor::{
     HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction,
+};
+use protocol::{
+    head_checks,
+    request_target::{self, NormalPath},
 };
 use std::borrow::Cow;
 
@@ -461,12 +459,12 @@ fn read_target(
 
 /// A request extension that holds the path which a processor has set.
 #[derive(Clone)]
-pub(in crate::request) struct ProcessedPath(NormalPath<'static>);
+pub(crate) struct ProcessedPath(NormalPath<'static>);
 
 impl ProcessedPath {
     /// Returns the path and query for the endpoint: this path and the request's query, with the
     /// edits of the route `live`.
-    pub(in crate::request) fn for_endpoint(
+    pub(crate) fn for_endpoint(
         &self,
         live: &LiveRoute,
         checked: &mut CheckedRequest<'_>,
@@ -494,7 +492,7 @@ impl ProcessedPath {
 
 /// A request extension that holds the headers changed by processors, each with all its values.
 #[derive(Clone)]
-pub(in crate::request) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
+pub(crate) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
 
 impl ProcessedHeaders {
     fn of(names: &[HeaderName], headers: &HeaderMap) -> Self {
@@ -506,14 +504,14 @@ impl ProcessedHeaders {
         Self(changed)
     }
 
-    pub(in crate::request) fn names(&self) -> impl Iterator<Item = &HeaderName> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &HeaderName> {
         self.0.iter().map(|(name, _)| name)
     }
 
     /// Writes the headers that external processors have changed into `headers`, replacing their
     /// values. Call this after credentials and hop-by-hop headers have been removed. Otherwise a
     /// caller could have a processor's header removed, by naming it in `Connection`.
-    pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
+    pub(crate) fn insert_into(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.0 {
             headers.remove(name);
             for value in values.iter() {

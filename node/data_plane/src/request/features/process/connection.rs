@@ -2,24 +2,22 @@
 //! service, never of the route's service.
 
 use super::{Stop, error::ProcessorError};
-use crate::{
-    live::snapshot::LiveProcessor,
-    request::{
-        send::{
-            forward::{self, ForwardContext},
-            outgoing::OwnRequest,
-        },
-        state::{
-            attempts::Attempts, context::RequestContext, prepared::Outgoing,
-            response_body::ResponseBody, upstream_request::AttemptBody,
-        },
+use crate::request::{
+    send::{
+        forward::{self, ForwardContext},
+        outgoing::OwnRequest,
     },
-    telemetry::otlp::CallPurpose,
+    state::{
+        attempts::Attempts, context::RequestContext, prepared::Outgoing,
+        response_body::ResponseBody, upstream_request::AttemptBody,
+    },
 };
 use actors::service::{EndpointFailure, choice::Affinity};
 use cluster::World;
 use http::{HeaderMap, Method, Response, uri::PathAndQuery};
+use live::snapshot::LiveProcessor;
 use std::{sync::Arc, time::Duration};
+use telemetry::otlp::CallPurpose;
 use tokio::time::{Instant, timeout_at};
 
 /// A request to an external processor's service. It counts as in flight at the endpoint until it is

@@ -1,16 +1,14 @@
 //! The errors of both protocols for external processors. They name headers, but hold no values,
 //! which may be credentials.
 
-use crate::{
-    protocol::request_target::TargetError,
-    request::{rejection::Rejection, state::response_body::ResponseError},
-};
+use crate::request::{rejection::Rejection, state::response_body::ResponseError};
 use config::format_duration;
 use http::{
     HeaderName, StatusCode,
     header::{InvalidHeaderName, InvalidHeaderValue},
     uri::InvalidUri,
 };
+use protocol::request_target::TargetError;
 use std::{error::Error, time::Duration};
 
 /// Why a processor was not asked, has not answered, or has given an invalid answer.

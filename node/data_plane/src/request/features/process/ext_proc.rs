@@ -12,33 +12,31 @@ use super::{
     Passed, RequestInProcess, Stop, changes::ShownRequest, connection::Connection,
     error::ProcessorError,
 };
-use crate::{
-    bodies::memory::MemoryBudget,
-    live::snapshot::LiveProcessor,
-    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadLimits},
-    protocol::{head_checks, incoming_body::IncomingBody},
-    request::{
-        features::whole_response::{self, WholeBody},
-        state::{
-            admitted::AdmittedRequest,
-            context::{RequestContext, has_grpc_content},
-            response_body::ResponseBody,
-            upstream_request::AttemptBody,
-        },
-        values::transform::has_no_body,
+use crate::request::{
+    features::whole_response::{self, WholeBody},
+    state::{
+        admitted::AdmittedRequest,
+        context::{RequestContext, has_grpc_content},
+        response_body::ResponseBody,
+        upstream_request::AttemptBody,
     },
-    telemetry::request_id::X_REQUEST_ID,
+    values::transform::has_no_body,
 };
+use bodies::memory::MemoryBudget;
 use bytes::Bytes;
 use config::ShownPart;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, uri::PathAndQuery};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use live::snapshot::LiveProcessor;
+use outbound::request_body::{LimitedUpload, ReplayBuffer, UploadLimits};
 use proto::external_processor::{
     HttpHeaders, HttpTrailers, PROCESS, ProcessingRequest, ProcessingResponse, before_body,
     processing_request::Request as Shown, processing_response::Response as Answer,
 };
+use protocol::{head_checks, incoming_body::IncomingBody};
 use std::{sync::Arc, time::Duration};
+use telemetry::request_id::X_REQUEST_ID;
 use tokio::sync::mpsc;
 
 /// The gRPC stream to one processor, for one request and its response.

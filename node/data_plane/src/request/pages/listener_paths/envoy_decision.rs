@@ -7,16 +7,14 @@
 //! Envoy describes a request by descriptors: lists of key-value pairs, each of which may match one
 //! limit. A descriptor's hits are what it costs.
 
-use crate::{
-    live::snapshot::{EnvoyLimit, EnvoyLimits},
-    protocol::field_values::seconds_rounded_up,
-};
 use actors::limiter::{Decision, KeyHash, LimitCheck, LimitVerdict, Limiter};
 use config::{EnvoyRate, EnvoyUnit, FixedVerdict};
+use live::snapshot::{EnvoyLimit, EnvoyLimits};
 use proto::envoy_limits::{
     Code, Descriptor, DescriptorStatus, Header, RateLimit, RateLimitRequest, RateLimitResponse,
     Seconds, Unit,
 };
+use protocol::field_values::seconds_rounded_up;
 use std::{collections::HashSet, time::Instant};
 
 /// Each unit of time as the configuration names it, and as Envoy's protocol does.

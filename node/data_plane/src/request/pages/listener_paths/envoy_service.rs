@@ -2,18 +2,11 @@
 //! on its size and duration, answers it, and records it. `envoy_decision.rs` makes the decision.
 
 use super::envoy_decision::{EnvoyDecision, HITS_MAX, MatchedDescriptor};
-use crate::{
-    protocol::{incoming_body::IncomingBody, transcoding::CallRefusal},
-    request::{
-        environment::RequestEnvironment,
-        features::small_body::read_whole,
-        rejection::{LimitRejection, Rejection},
-        state::{context::RequestContext, response_body::ResponseBody},
-    },
-    telemetry::{
-        metrics::Unrouted,
-        usage_counts::{UsageOutcome, UsedRequest},
-    },
+use crate::request::{
+    environment::RequestEnvironment,
+    features::small_body::read_whole,
+    rejection::{LimitRejection, Rejection},
+    state::{context::RequestContext, response_body::ResponseBody},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Response, header};
@@ -21,7 +14,13 @@ use proto::{
     envoy_limits::{Code, RateLimitRequest, RateLimitResponse},
     unary,
 };
+use protocol::incoming_body::IncomingBody;
 use std::time::{Duration, Instant};
+use telemetry::{
+    metrics::Unrouted,
+    usage_counts::{UsageOutcome, UsedRequest},
+};
+use transcoding::CallRefusal;
 
 /// The size limit of a rate limit call, in bytes. Envoy accepts 60 KiB of headers by default, and
 /// may put each into several descriptors.

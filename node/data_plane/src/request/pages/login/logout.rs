@@ -2,18 +2,13 @@
 //! logout request.
 
 use super::{Failure, PageResult, invalid, redirect_to};
-use crate::{
-    live::{auth::LiveLogin, snapshot::UsedLogin},
-    protocol::{incoming_body::IncomingBody, request_target::query_values},
-    records::{RecordWriteError, ReplicatedRecords},
-    request::{
-        features::{
-            plain_page::{notice_page, signed_out},
-            small_body::read_whole,
-        },
-        rejection::LoginRefusal,
-        state::{context::RequestContext, login_visit::LoginVisit, response_body::ResponseBody},
+use crate::request::{
+    features::{
+        plain_page::{notice_page, signed_out},
+        small_body::read_whole,
     },
+    rejection::LoginRefusal,
+    state::{context::RequestContext, login_visit::LoginVisit, response_body::ResponseBody},
 };
 use actors::credentials::{
     claims::Claims,
@@ -24,6 +19,9 @@ use bytes::Bytes;
 use cluster::{offload, replica::Record};
 use config::{DONE_PLACEHOLDER, unix_seconds};
 use http::{Method, Response};
+use live::{auth::LiveLogin, snapshot::UsedLogin};
+use protocol::{incoming_body::IncomingBody, request_target::query_values};
+use records::{RecordWriteError, ReplicatedRecords};
 use serde_json::Value;
 use std::sync::Arc;
 

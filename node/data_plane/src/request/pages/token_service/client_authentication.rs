@@ -2,10 +2,7 @@
 //! signed JWT assertion.
 
 use super::{TokenRequest, assertion, form::Form, oauth_error::OAuthError};
-use crate::{
-    protocol::{basic_credentials::BasicCredentials, request_target::unescape},
-    request::environment::page_resources::TokenService,
-};
+use crate::request::environment::page_resources::TokenService;
 use actors::credentials::{
     api_keys::{ApiKey, RefusedApiKey},
     identity::{Client, Credential},
@@ -14,6 +11,7 @@ use actors::credentials::{
 use cluster::replica::RecordId;
 use config::TokensConfig;
 use http::{HeaderMap, Method, header};
+use protocol::{basic_credentials::BasicCredentials, request_target::unescape};
 use std::sync::Arc;
 
 /// A client or user that has authenticated to the token service, with the scopes, roles and plan

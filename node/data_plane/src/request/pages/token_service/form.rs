@@ -2,8 +2,8 @@
 //! error.
 
 use super::{BODY_MAX, oauth_error::OAuthError};
-use crate::protocol::request_target::unescape;
 use http::{HeaderMap, header};
+use protocol::request_target::unescape;
 
 /// Parameters with their values. Those without a value count as absent (RFC 6749, section 3.2).
 pub(super) struct Form(Vec<(String, String)>);

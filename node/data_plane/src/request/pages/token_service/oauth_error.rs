@@ -1,8 +1,8 @@
 //! The token service's error responses, in the OAuth 2.0 format (RFC 6749, section 5.2).
 
-use crate::protocol::field_values::seconds_rounded_up;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use protocol::field_values::seconds_rounded_up;
 use serde_json::json;
 use std::{borrow::Cow, time::Duration};
 

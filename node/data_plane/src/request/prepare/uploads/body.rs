@@ -1,12 +1,11 @@
 //! The bodies that take the place of the caller's once buffering has read from it.
 
 use super::MEMORY_MAX;
-use crate::{
-    protocol::incoming_body::IncomingBody, request::environment::upload_storage::UploadFile,
-};
+use crate::request::environment::upload_storage::UploadFile;
 use bytes::Bytes;
 use cluster::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
+use protocol::incoming_body::IncomingBody;
 use std::{
     error::Error,
     io,

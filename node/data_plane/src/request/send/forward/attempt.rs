@@ -2,45 +2,43 @@
 //! a response or a failure.
 
 use super::{Caller, ForwardContext, deadlines::AttemptDeadlines};
-use crate::{
-    live::snapshot::{Endpoints, LiveService},
-    outbound::upstream::{
-        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Tunnel,
-        Upstream, UpstreamH1, UpstreamStream, signs_in_connection,
-    },
-    protocol::head_checks,
-    request::{
-        rejection::TUNNEL_OPENED,
-        send::tunnel::{TunnelCaller, spawn_tunnel},
-        state::{
-            attempts::failure::{AttemptFailure, EndpointFault},
-            context::{has_grpc_content, is_grpc},
-            open_access::OpenAccess,
-            response_body::{
-                ResponseBody, StreamedBody, UpstreamBody,
-                call_body::{CallBody, CallStage},
-                call_verdict::{CallDeadline, CallEvent},
-            },
-            upstream_request::UpstreamRequest,
+use crate::request::{
+    rejection::TUNNEL_OPENED,
+    send::tunnel::{TunnelCaller, spawn_tunnel},
+    state::{
+        attempts::failure::{AttemptFailure, EndpointFault},
+        context::{has_grpc_content, is_grpc},
+        open_access::OpenAccess,
+        response_body::{
+            ResponseBody, StreamedBody, UpstreamBody,
+            call_body::{CallBody, CallStage},
+            call_verdict::{CallDeadline, CallEvent},
         },
-        step::boxed_step,
+        upstream_request::UpstreamRequest,
     },
-    telemetry::{
-        otlp::GrpcStatus,
-        traces::{Trace, propagation::replace_parent},
-    },
+    step::boxed_step,
 };
 use actors::service::{BreakerRefusal, TriedEndpoints, choice::Affinity, pick_and_admit};
 use bytes::Bytes;
 use config::EndpointProtocol;
 use http::{HeaderMap, Response, StatusCode, response::Parts};
 use http_body::Body as _;
+use live::snapshot::{Endpoints, LiveService};
+use outbound::upstream::{
+    CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Tunnel,
+    Upstream, UpstreamH1, UpstreamStream, signs_in_connection,
+};
+use protocol::head_checks;
 use std::{
     future::poll_fn,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     task::Context,
     time::Instant,
+};
+use telemetry::{
+    otlp::GrpcStatus,
+    traces::{Trace, propagation::replace_parent},
 };
 
 /// One try at sending a request to one endpoint.
@@ -616,7 +614,7 @@ fn addresses(caller: &Caller<'_>) -> CallerAddresses {
 impl CallBody {
     /// Wraps the response body of a gRPC call. Takes over the attempt's in-flight count from
     /// `context`, until the body is dropped.
-    pub(in crate::request) fn new(
+    pub(crate) fn new(
         head: &Parts,
         source: UpstreamBody,
         deadline: Option<CallDeadline>,

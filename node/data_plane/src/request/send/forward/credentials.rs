@@ -1,13 +1,12 @@
 //! Gives a request the token that its service needs, and notes whether the service accepts it.
 
 use super::ForwardContext;
-use crate::outbound::upstream_credentials::SubjectToken;
-use crate::{
-    live::snapshot::LiveService,
-    outbound::upstream_credentials::ServiceCredentials,
-    request::{rejection::Rejection, send::token_exchange, state::caller_tokens::CallerTokens},
+use crate::request::{
+    rejection::Rejection, send::token_exchange, state::caller_tokens::CallerTokens,
 };
 use cluster::World;
+use live::snapshot::LiveService;
+use outbound::upstream_credentials::{ServiceCredentials, SubjectToken};
 
 use http::{HeaderMap, StatusCode, header};
 use std::{sync::Arc, time::Duration};

@@ -2,16 +2,14 @@
 //! response, and for the whole request.
 
 use super::grpc_timeout;
-use crate::{
-    outbound::{request_body::UploadStatus, upstream::ExchangeError},
-    request::{
-        connection::timer::{ConnectionTimer, has_fired},
-        state::{attempts::failure::AttemptFailure, response_body::call_verdict::CallDeadline},
-    },
+use crate::request::{
+    connection::timer::{ConnectionTimer, has_fired},
+    state::{attempts::failure::AttemptFailure, response_body::call_verdict::CallDeadline},
 };
 use cluster::World;
 use config::Deadlines;
 use http::{HeaderMap, Response};
+use outbound::{request_body::UploadStatus, upstream::ExchangeError};
 use std::{
     future::poll_fn,
     pin::Pin,
@@ -302,8 +300,8 @@ impl<'a> ResponseTimer<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use config::OsSource;
+    use real_world::RealWorld;
     use std::path::Path;
 
     /// Checks for how many seconds the head of the answer to a call with this `grpc-timeout` is
@@ -315,7 +313,7 @@ mod tests {
              endpoints = [\"http://127.0.0.1:2\"]\n{of_service}\n\
              [[route]]\nmatch = \"/**\"\nservice = \"up\"\n{of_route}\n"
         );
-        let gateway = config::load_text(Path::new("test.toml"), &text, &OsSource::new([]))
+        let gateway = config_reader::load_text(Path::new("test.toml"), &text, &OsSource::new([]))
             .gateway
             .expect("it is valid");
 

@@ -2,14 +2,12 @@
 //!
 //! The service's retry budget (`actors/src/service/retry_budget.rs`) also limits retries.
 
-use crate::{
-    outbound::{request_body::UploadBody, upstream::ExchangeError},
-    request::state::{
-        attempts::failure::AttemptFailure,
-        upstream_request::{AttemptBody, UpstreamRequest},
-    },
+use crate::request::state::{
+    attempts::failure::AttemptFailure,
+    upstream_request::{AttemptBody, UpstreamRequest},
 };
 use http::Method;
+use outbound::{request_body::UploadBody, upstream::ExchangeError};
 
 impl UpstreamRequest {
     /// Whether the request can be sent again after this failure: no endpoint can have acted on it,
@@ -37,7 +35,7 @@ impl UpstreamRequest {
     }
 
     /// Whether acting twice on the request is the same as once (RFC 9110, section 9.2.2).
-    pub(in crate::request) fn tolerates_repeats(&self) -> bool {
+    pub(crate) fn tolerates_repeats(&self) -> bool {
         self.is_idempotent
             || matches!(
                 self.method,

@@ -5,14 +5,12 @@ use super::{
     attempt::{Attempt, Resend},
     deadlines::AttemptDeadlines,
 };
-use crate::{
-    request::state::{attempts::failure::AttemptFailure, prepared::Outgoing},
-    telemetry::metrics::RetryResult,
-};
+use crate::request::state::{attempts::failure::AttemptFailure, prepared::Outgoing};
 use actors::service::{TriedEndpoints, choice::Affinity};
 use cluster::{World, backoff::backoff};
 use config::RetryPolicy;
 use std::time::Duration;
+use telemetry::metrics::RetryResult;
 
 pub(super) struct Retries<'a> {
     policy: &'a RetryPolicy,

@@ -1,21 +1,19 @@
 use super::*;
 use crate::request::state::upstream_request::AttemptBody;
-use crate::{
-    live::snapshot::{SharedState, Snapshot},
-    outbound::{
-        Outbound,
-        kubernetes::PodWatches,
-        redis::{RedisPurpose, RedisStore},
-        upstream::Upstreams,
-    },
-    telemetry::metrics::Metrics,
-    world::RealWorld,
-};
 use actors::limiter::{Limiter, LimiterOptions};
 use actors::service::choice::Affinity;
 use http::{HeaderMap, uri::PathAndQuery};
 use http_body_util::BodyExt as _;
+use live::snapshot::{SharedState, Snapshot};
+use outbound::{
+    Outbound,
+    kubernetes::PodWatches,
+    redis::{RedisPurpose, RedisStore},
+    upstream::Upstreams,
+};
+use real_world::RealWorld;
 use std::{future::poll_fn, net::SocketAddr};
+use telemetry::metrics::Metrics;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// An endpoint that answers one request with this status.
@@ -59,7 +57,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         endpoints = [{{ url = "http://{failing}" }}, {{ url = "http://{working}", priority = 1 }}]
         retry.statuses = [503]"#
     );
-    let loaded = config::load_text("shoal.toml".as_ref(), &text, &config::OsSource::new([]));
+    let loaded = config_reader::load_text("shoal.toml".as_ref(), &text, &config::OsSource::new([]));
     let gateway = loaded
         .gateway
         .unwrap_or_else(|| panic!("{:?}", loaded.problems));

@@ -8,17 +8,15 @@ use super::{
     retries::{AfterFailure, Retries},
     wait_before_retry,
 };
-use crate::{
-    outbound::upstream::Tunnel,
-    request::{
-        rejection::Rejection,
-        send::outgoing::OwnRequest,
-        state::{prepared::Outgoing, upstream_request::AttemptBody},
-    },
+use crate::request::{
+    rejection::Rejection,
+    send::outgoing::OwnRequest,
+    state::{prepared::Outgoing, upstream_request::AttemptBody},
 };
 use http::{HeaderMap, Method, uri::PathAndQuery};
+use outbound::upstream::Tunnel;
 
-pub(in crate::request) async fn connect(
+pub(crate) async fn connect(
     to: &Outgoing<'_>,
     context: &mut ForwardContext<'_>,
 ) -> Result<Tunnel, Rejection> {

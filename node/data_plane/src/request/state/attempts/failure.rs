@@ -1,19 +1,17 @@
 //! The reasons for which an upstream attempt gets no response, and how each affects the endpoint's
 //! health, the access log and the error sent to the caller.
 
-use crate::{
-    outbound::{
-        request_body::{UploadFailure, UploadStatus},
-        upstream::{ConnectError, ExchangeError, ResponseHeadError},
-    },
-    request::rejection::Rejection,
-    telemetry::access_log::AttemptOutcome,
-};
+use crate::request::rejection::Rejection;
 use actors::service::EndpointFailure;
+use outbound::{
+    request_body::{UploadFailure, UploadStatus},
+    upstream::{ConnectError, ExchangeError, ResponseHeadError},
+};
 use std::io;
+use telemetry::access_log::AttemptOutcome;
 
 /// Why an attempt has got no usable response.
-pub(in crate::request) enum AttemptFailure {
+pub(crate) enum AttemptFailure {
     /// No connection to the endpoint could be opened, so nothing was sent.
     Connect(ConnectError),
     Exchange(ExchangeError),
@@ -35,7 +33,7 @@ pub(in crate::request) enum AttemptFailure {
 
 impl AttemptFailure {
     /// Returns the cause that operators are told as a hint, if this failure has one.
-    pub(in crate::request) fn fault(&self) -> Option<EndpointFault> {
+    pub(crate) fn fault(&self) -> Option<EndpointFault> {
         match self {
             Self::Exchange(ExchangeError::InvalidHead(ResponseHeadError::TooLarge)) => None,
             Self::Exchange(ExchangeError::InvalidHead(error)) => Some(EndpointFault::Head(*error)),
@@ -47,7 +45,7 @@ impl AttemptFailure {
     /// Whether the attempt failed because the endpoint closed a reused connection, rather than
     /// giving a late or bad response. On a shared (HTTP/2) connection this is certain only if the
     /// request was not processed.
-    pub(in crate::request) fn is_closed_connection(&self, is_shared: bool) -> bool {
+    pub(crate) fn is_closed_connection(&self, is_shared: bool) -> bool {
         match self {
             Self::Exchange(ExchangeError::Unsent(_) | ExchangeError::Unprocessed) => true,
             Self::Exchange(ExchangeError::Broken(_) | ExchangeError::Closed) => !is_shared,
@@ -62,7 +60,7 @@ impl AttemptFailure {
     }
 
     /// Returns the outcome that the access log shows for an attempt with this failure.
-    pub(in crate::request) fn outcome(&self) -> AttemptOutcome {
+    pub(crate) fn outcome(&self) -> AttemptOutcome {
         match self {
             Self::Connect(ConnectError::Refused(error))
                 if error.kind() == io::ErrorKind::ConnectionRefused =>
@@ -95,7 +93,7 @@ impl AttemptFailure {
     }
 
     /// The failure that counts against the endpoint, if it is to blame.
-    pub(in crate::request) fn endpoint_failure(&self) -> Option<EndpointFailure> {
+    pub(crate) fn endpoint_failure(&self) -> Option<EndpointFailure> {
         match self {
             Self::Connect(ConnectError::PoolFull | ConnectError::WaitingFull)
             | Self::Deadline { endpoint: false } => None,
@@ -167,7 +165,7 @@ impl From<AttemptFailure> for Rejection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outbound::request_body::UploadBody;
+    use outbound::request_body::UploadBody;
 
     #[test]
     fn only_a_closed_connection_is_replaced_without_counting_as_a_retry() {

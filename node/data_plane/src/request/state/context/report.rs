@@ -8,64 +8,62 @@ mod outcome;
 mod spans;
 mod symptoms;
 
-pub(in crate::request) use forwarding::IgnoredForwarding;
+pub(crate) use forwarding::IgnoredForwarding;
 
 use super::tracing::RequestTracing;
-use crate::{
-    bodies::cost::Charge,
-    cache::outcome::CacheOutcome,
-    live::snapshot::{LiveRoute, ReportSettings, Snapshot},
-    protocol::caller_address::Scheme,
-    request::{
-        connection::ConnectionContext,
-        environment::RequestEnvironment,
-        rejection::Rejection,
-        state::{
-            attempts::{Attempts, failure::EndpointFault},
-            hints,
-        },
-    },
-    telemetry::{
-        hints::Hint,
-        metrics::{CompletedRequest, Unrouted},
-        outcomes::{Outcome, RedirectVerdict},
-        request_id::RequestId,
-        rule_notes::RuleNotes,
-        traces::Trace,
-        usage_counts::{UsageOutcome, UsedRequest, UsingClient},
+use crate::request::{
+    connection::ConnectionContext,
+    environment::RequestEnvironment,
+    rejection::Rejection,
+    state::{
+        attempts::{Attempts, failure::EndpointFault},
+        hints,
     },
 };
 use actors::credentials::{identity::Identity, session::SessionFault};
+use bodies::cost::Charge;
+use cache::outcome::CacheOutcome;
 use config::{ErrorCode, LimitName, ListenerConfig, Route};
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery,
 };
+use live::snapshot::{LiveRoute, ReportSettings, Snapshot};
+use protocol::caller_address::Scheme;
 use std::{
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
+use telemetry::{
+    hints::Hint,
+    metrics::{CompletedRequest, Unrouted},
+    outcomes::{Outcome, RedirectVerdict},
+    request_id::RequestId,
+    rule_notes::RuleNotes,
+    traces::Trace,
+    usage_counts::{UsageOutcome, UsedRequest, UsingClient},
+};
 
 /// What the steps of a request note about it for metrics, logs and traces.
 pub struct RequestReport {
-    pub(in crate::request) started: Instant,
+    pub(crate) started: Instant,
     /// When the request came, by the wall clock.
-    pub(in crate::request) wall_time: SystemTime,
-    pub(in crate::request) trace: Trace,
+    pub(crate) wall_time: SystemTime,
+    pub(crate) trace: Trace,
     /// The request's tracing state. `None` if no traces are sent.
-    pub(in crate::request) tracing: Option<RequestTracing>,
-    pub(in crate::request) request_id: RequestId,
-    pub(in crate::request) method: Method,
-    pub(in crate::request) target: Option<PathAndQuery>,
-    pub(in crate::request) version: Version,
+    pub(crate) tracing: Option<RequestTracing>,
+    pub(crate) request_id: RequestId,
+    pub(crate) method: Method,
+    pub(crate) target: Option<PathAndQuery>,
+    pub(crate) version: Version,
     /// The requested host in normal form: lower case, with the port if one was given.
-    pub(in crate::request) authority: Option<HeaderValue>,
+    pub(crate) authority: Option<HeaderValue>,
     /// The headers that the access log shows.
-    pub(in crate::request) logged: HeaderMap,
+    pub(crate) logged: HeaderMap,
     pub client_ip: IpAddr,
     /// The scheme that the caller used, even if a trusted proxy is in between.
-    pub(in crate::request) scheme: Scheme,
-    pub(in crate::request) ignored_forwarding: IgnoredForwarding,
+    pub(crate) scheme: Scheme,
+    pub(crate) ignored_forwarding: IgnoredForwarding,
     pub route: Option<Arc<LiveRoute>>,
     /// The category under which the request is counted in the metrics if it has no route.
     pub(crate) unrouted: Unrouted,
@@ -75,11 +73,11 @@ pub struct RequestReport {
     /// does not allow.
     pub(crate) has_refused_credential: bool,
     /// The limit that has refused the request.
-    pub(in crate::request) limit: Option<LimitName>,
+    pub(crate) limit: Option<LimitName>,
     /// The state, after this request, of the rate limit that has the least left.
     pub(crate) remaining: Option<RemainingLimit>,
     /// What the request has cost, on a route whose responses report that.
-    pub(in crate::request) cost: Option<Charge>,
+    pub(crate) cost: Option<Charge>,
     /// What the cache did. `None` unless the route has a cache for the request.
     pub(crate) cache: Option<CacheOutcome>,
     /// Why a body or a parameter was refused, or would be outside shadow mode.
@@ -91,12 +89,12 @@ pub struct RequestReport {
     /// requests, and only those with a troubleshooting hint are kept among the recent requests.
     pub(crate) is_unread_request: bool,
     /// The status of the response. `None` until its head is ready.
-    pub(in crate::request) status: Option<StatusCode>,
+    pub(crate) status: Option<StatusCode>,
     /// The time from the request to the head of its response.
-    pub(in crate::request) time_to_head: Duration,
+    pub(crate) time_to_head: Duration,
     /// Whether the length of the response is not known in advance: a stream may never end.
     pub(crate) has_unknown_length: bool,
-    pub(in crate::request) error_code: Option<ErrorCode>,
+    pub(crate) error_code: Option<ErrorCode>,
     /// The error that a client of `/auth` got, by its name in OAuth 2.0.
     pub(crate) oauth_error: Option<&'static str>,
     /// The bytes of the response body that were sent to the caller.
@@ -186,7 +184,7 @@ impl RequestReport {
     }
 
     /// Returns the request's path as the caller sent it.
-    pub(in crate::request) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         self.target.as_ref().map_or("", PathAndQuery::path)
     }
 
@@ -228,13 +226,13 @@ impl RequestReport {
         }
     }
 
-    pub(in crate::request) fn route_config(&self) -> Option<&Route> {
+    pub(crate) fn route_config(&self) -> Option<&Route> {
         self.route.as_ref().map(|live| &*live.route)
     }
 
     /// Sets the troubleshooting hint, if one is given. A later hint is nearer to the cause, and
     /// replaces an earlier one.
-    pub(in crate::request) fn set_hint(&mut self, hint: Option<Hint>) {
+    pub(crate) fn set_hint(&mut self, hint: Option<Hint>) {
         if hint.is_some() {
             self.rules.get_or_insert_default().hint = hint;
         }

@@ -2,23 +2,21 @@
 //! context to endpoints, and collects what `report/spans.rs` needs when the request has ended.
 
 use super::{RequestContext, report::RequestReport};
-use crate::{
-    live::snapshot::Snapshot,
-    telemetry::{
-        otlp::{CallPurpose, CallSpan, GrpcStatus, SpanTime},
-        traces::{
-            Trace,
-            propagation::{caller_decision, is_sampled, trace_headers, write_parent},
-        },
-    },
-};
 use cluster::World;
 use http::{HeaderMap, HeaderValue, header, uri::PathAndQuery};
+use live::snapshot::Snapshot;
 use std::time::{Duration, Instant, SystemTime};
+use telemetry::{
+    otlp::{CallPurpose, CallSpan, GrpcStatus, SpanTime},
+    traces::{
+        Trace,
+        propagation::{caller_decision, is_sampled, trace_headers, write_parent},
+    },
+};
 
 /// The tracing state of a request. Every request has it while traces are on, and most get no span,
 /// so it holds only what would be gone when the request ends.
-pub(in crate::request) struct RequestTracing {
+pub(crate) struct RequestTracing {
     /// Whether the request was chosen to be traced, however it ends.
     pub(super) is_sampled: bool,
     /// Whether the trace is propagated to endpoints. Otherwise they get what the caller has sent,
@@ -84,7 +82,7 @@ impl RequestTracing {
 impl RequestContext {
     /// Begins the span of a call that is made for the request, such as to a processor, and returns
     /// the trace headers to send with it. `sent` are the caller's headers.
-    pub(in crate::request) fn begin_call(
+    pub(crate) fn begin_call(
         &mut self,
         purpose: CallPurpose,
         callee: &str,
@@ -131,12 +129,7 @@ impl RequestContext {
     }
 
     /// Ends the span of the latest call to `callee` that has no result yet.
-    pub(in crate::request) fn end_call(
-        &mut self,
-        callee: &str,
-        result: &'static str,
-        has_failed: bool,
-    ) {
+    pub(crate) fn end_call(&mut self, callee: &str, result: &'static str, has_failed: bool) {
         let RequestReport {
             tracing: Some(tracing),
             wall_time,
@@ -213,7 +206,7 @@ impl RequestReport {
     }
 
     /// Returns the request's trace, or `None` if it is not propagated to endpoints.
-    pub(in crate::request) fn propagated_trace(&self) -> Option<&Trace> {
+    pub(crate) fn propagated_trace(&self) -> Option<&Trace> {
         self.tracing
             .as_ref()
             .is_some_and(|tracing| tracing.is_propagated)

@@ -1,14 +1,12 @@
 //! The headers that tell callers about their limits.
 
 use super::LimitResult;
-use crate::{
-    live::snapshot::limit_policies,
-    protocol::{field_values::seconds_rounded_up, json::decimal},
-    request::rejection::limit_fields::{LegacyFields, RateLimitFields},
-};
+use crate::request::rejection::limit_fields::{LegacyFields, RateLimitFields};
 use actors::limiter::{Decision, LimitVerdict};
 use config::{EnvoyRate, LimitHeaderFormat};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use live::snapshot::limit_policies;
+use protocol::{field_values::seconds_rounded_up, json::decimal};
 use std::{
     cmp::Reverse,
     time::{Duration, SystemTime},
@@ -27,7 +25,7 @@ impl LimitResult<'_> {
 
     /// Returns the rate limit headers for the response, or `None` if no limit has given a verdict
     /// on the request.
-    pub(in crate::request) fn fields(&self) -> Option<RateLimitFields> {
+    pub(crate) fn fields(&self) -> Option<RateLimitFields> {
         let decision = self.decision.as_ref()?;
         let formats = &self.live.route.limit_headers;
         // The headers describe the limit that is hardest on the caller.

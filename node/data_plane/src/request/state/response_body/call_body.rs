@@ -9,23 +9,21 @@ use super::{
     call_verdict::{CallDeadline, CallEvent, CallVerdict, judge},
     upstream_body::UpstreamBody,
 };
-use crate::{
-    outbound::request_body::UploadStatus,
-    request::{
-        connection::{ConnectionContext, timer::has_fired},
-        state::attempts::holds_up_endpoint,
-    },
-    telemetry::otlp::GrpcStatus,
+use crate::request::{
+    connection::{ConnectionContext, timer::has_fired},
+    state::attempts::holds_up_endpoint,
 };
 use actors::service::{EndpointFailure, InFlightRequest};
 use cluster::World;
 use http_body::{Body, SizeHint};
+use outbound::request_body::UploadStatus;
 use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
+use telemetry::otlp::GrpcStatus;
 use tokio::time::Sleep;
 
 /// A gRPC call that has neither a message nor a status this long after its response head counts as
@@ -35,25 +33,25 @@ const QUIET_STREAM_AFTER: Duration = Duration::from_millis(500);
 
 /// The response body of a gRPC call, which passes unchanged.
 pub(crate) struct CallBody {
-    pub(in crate::request) source: UpstreamBody,
+    pub(crate) source: UpstreamBody,
     /// The first frame of the body, if it was read ahead while the response head was held back from
     /// the caller.
-    pub(in crate::request) first: Option<PolledFrame>,
-    pub(in crate::request) stage: CallStage,
+    pub(crate) first: Option<PolledFrame>,
+    pub(crate) stage: CallStage,
     /// Counts the call in the endpoint's load, and records its outcome.
-    pub(in crate::request) in_flight: Option<InFlightRequest>,
+    pub(crate) in_flight: Option<InFlightRequest>,
     /// When the response head has arrived.
-    pub(in crate::request) head_at: Instant,
-    pub(in crate::request) deadline: Option<CallDeadline>,
+    pub(crate) head_at: Instant,
+    pub(crate) deadline: Option<CallDeadline>,
     /// The call's gRPC status. It is shared with the request's context, for spans and the access
     /// log.
-    pub(in crate::request) status: Arc<OnceLock<GrpcStatus>>,
-    pub(in crate::request) upload: Option<Arc<UploadStatus>>,
-    pub(in crate::request) caller: Option<Arc<ConnectionContext>>,
-    pub(in crate::request) world: Arc<dyn World>,
+    pub(crate) status: Arc<OnceLock<GrpcStatus>>,
+    pub(crate) upload: Option<Arc<UploadStatus>>,
+    pub(crate) caller: Option<Arc<ConnectionContext>>,
+    pub(crate) world: Arc<dyn World>,
 }
 
-pub(in crate::request) enum CallStage {
+pub(crate) enum CallStage {
     /// Only the response head of the gRPC call has come. Holds the timer after which a silent
     /// stream counts as working, which is created when the body is first found not to be ready.
     Head(Option<Pin<Box<Sleep>>>),
@@ -63,13 +61,13 @@ pub(in crate::request) enum CallStage {
 
 impl CallBody {
     /// The HTTP status that the gRPC call counts as, if it has failed already.
-    pub(in crate::request) fn failure_status(&self) -> Option<u16> {
+    pub(crate) fn failure_status(&self) -> Option<u16> {
         Some(self.status.get()?.failure()?.http_status())
     }
 
     /// Waits until the gRPC call counts as running or has ended, so that one which fails without a
     /// message can still be sent to another endpoint.
-    pub(in crate::request) fn poll_begun(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_begun(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if matches!(self.stage, CallStage::Head(_))
             && let Poll::Ready(frame) = self.poll_frame(cx)
         {
@@ -157,7 +155,7 @@ impl CallBody {
     }
 
     /// Advances the call's stage, and records what the event means for the endpoint's health.
-    pub(in crate::request) fn count(&mut self, event: CallEvent) {
+    pub(crate) fn count(&mut self, event: CallEvent) {
         if matches!(self.stage, CallStage::Ended) {
             return;
         }

@@ -1,16 +1,16 @@
 //! Decides whether a gRPC call counts as a success or a failure of its endpoint. The HTTP status
 //! cannot tell: it is 200 for failed calls too.
 
-use crate::telemetry::otlp::GrpcStatus;
 use actors::service::EndpointFailure;
 use std::time::{Duration, Instant};
+use telemetry::otlp::GrpcStatus;
 
 /// A gRPC deadline counts as reached this much early. An endpoint may give up before shoal does,
 /// because it is told whole milliseconds and has a clock of its own.
 const DEADLINE_SLACK: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::request) enum CallVerdict {
+pub(crate) enum CallVerdict {
     Success,
     Failure(EndpointFailure),
     /// The gRPC call counts neither as a success nor as a failure for the endpoint's health.
@@ -19,7 +19,7 @@ pub(in crate::request) enum CallVerdict {
 
 /// What has happened to a gRPC call after its endpoint has sent the response head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::request) enum CallEvent {
+pub(crate) enum CallEvent {
     /// A trailers-only response: the head itself has the gRPC status, and nothing follows it.
     StatusInHead(GrpcStatus),
     StatusInTrailers(GrpcStatus),
@@ -33,14 +33,14 @@ pub(in crate::request) enum CallEvent {
 
 /// The deadline that is sent to the endpoint of a gRPC call.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::request) struct CallDeadline {
-    pub(in crate::request) at: Instant,
+pub(crate) struct CallDeadline {
+    pub(crate) at: Instant,
     /// Whether the caller has chosen the deadline. Otherwise it is `deadlines.total`.
-    pub(in crate::request) is_callers: bool,
+    pub(crate) is_callers: bool,
 }
 
 impl CallDeadline {
-    pub(in crate::request) fn is_reached(&self, now: Instant) -> bool {
+    pub(crate) fn is_reached(&self, now: Instant) -> bool {
         now + DEADLINE_SLACK >= self.at
     }
 }
@@ -49,11 +49,7 @@ impl CallDeadline {
 /// deadline is checked before an error status, because servers react to it in many ways: with
 /// `DEADLINE_EXCEEDED`, with another error, or with a reset. `deadlines.total` counts against an
 /// endpoint only before the response head, as for any request.
-pub(in crate::request) fn judge(
-    event: CallEvent,
-    deadline: Option<CallDeadline>,
-    now: Instant,
-) -> CallVerdict {
+pub(crate) fn judge(event: CallEvent, deadline: Option<CallDeadline>, now: Instant) -> CallVerdict {
     use CallEvent::{Broken, Idle, Running, StatusInHead, StatusInTrailers};
 
     if let StatusInHead(GrpcStatus::OK) | StatusInTrailers(GrpcStatus::OK) = event {

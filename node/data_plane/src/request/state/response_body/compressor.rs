@@ -4,21 +4,20 @@
 //! received so far. While more data is ready, the task compresses a limited amount at a time and
 //! then yields, so that the thread can serve other requests.
 
-pub(in crate::request) mod encoder;
+pub(crate) mod encoder;
 
 use self::encoder::Encoder;
 use super::{PolledFrame, ResponseError};
-use crate::{
-    bodies::memory::ReservedMemory, protocol::content_coding::ContentCoding,
-    telemetry::metrics::CompressionCounters,
-};
+use bodies::memory::ReservedMemory;
 use bytes::Bytes;
 use http_body::{Body, Frame};
+use protocol::content_coding::ContentCoding;
 use std::{
     io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
+use telemetry::metrics::CompressionCounters;
 
 /// The number of bytes that are compressed before the task yields, which takes about 0.2 ms.
 const TURN: usize = 16 * 1024;

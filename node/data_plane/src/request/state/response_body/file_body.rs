@@ -7,15 +7,13 @@
 //! from a copy.
 
 use super::{PolledFrame, ResponseError};
-use crate::{
-    cache::key::{CacheKey, KeyWriter},
-    live::snapshot::{CheckedFile, LiveFiles, PartCopy},
-    protocol::content_coding::ContentCoding,
-    request::state::context::RequestContext,
-    world::{FILE_PART_MAX, page_cache},
-};
+use crate::request::state::context::RequestContext;
+use cache::key::{CacheKey, KeyWriter};
 use cluster::{BoxFuture, DiskFile, FileStamp, World, offload};
 use http_body::{Frame, SizeHint};
+use live::snapshot::{CheckedFile, LiveFiles, PartCopy};
+use protocol::content_coding::ContentCoding;
+use real_world::{FILE_PART_MAX, page_cache};
 use std::{
     fs::File,
     io,
@@ -32,7 +30,7 @@ use tokio::{sync::OnceCell, task::coop};
 
 /// The most bytes of a static file that are read at once. Larger pieces need fewer thread switches,
 /// and more memory for each slow caller.
-pub(in crate::request) const PIECE_MAX: u64 = 64 << 10;
+pub(crate) const PIECE_MAX: u64 = 64 << 10;
 
 /// How long a part that was just read is assumed to stay in the kernel's cache, and how long a copy
 /// of a part is reused.
@@ -59,7 +57,7 @@ pub(crate) struct FileBody {
 }
 
 impl FileBody {
-    pub(in crate::request) fn new(open: OpenFile, part: Range<u64>, reader: FileReader) -> Self {
+    pub(crate) fn new(open: OpenFile, part: Range<u64>, reader: FileReader) -> Self {
         Self {
             file: open.file.into(),
             checked: open.checked,
@@ -274,31 +272,31 @@ impl FileBody {
     }
 }
 
-pub(in crate::request) struct OpenFile {
-    pub(in crate::request) file: Box<dyn DiskFile>,
-    pub(in crate::request) checked: Arc<CheckedFile>,
+pub(crate) struct OpenFile {
+    pub(crate) file: Box<dyn DiskFile>,
+    pub(crate) checked: Arc<CheckedFile>,
     /// For a precompressed file, that of the original.
-    pub(in crate::request) content_type: &'static str,
-    pub(in crate::request) coding: Option<ContentCoding>,
+    pub(crate) content_type: &'static str,
+    pub(crate) coding: Option<ContentCoding>,
 }
 
 /// Runs blocking disk operations for static files in another thread, with a semaphore that limits
 /// how many run at once.
 #[derive(Clone)]
-pub(in crate::request) struct FileReader {
+pub(crate) struct FileReader {
     world: Arc<dyn World>,
     files: Arc<LiveFiles>,
 }
 
 impl FileReader {
-    pub(in crate::request) fn of(context: &RequestContext) -> Self {
+    pub(crate) fn of(context: &RequestContext) -> Self {
         Self {
             world: context.world().clone(),
             files: context.snapshot.files.clone(),
         }
     }
 
-    pub(in crate::request) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
@@ -426,7 +424,7 @@ fn broken(error: io::Error) -> ResponseError {
 }
 
 /// Hashes the content of a file for its `ETag`, see [`DIGESTED_MAX`]. Blocks.
-pub(in crate::request) fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
+pub(crate) fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
     let mut writer = KeyWriter::without_secret();
     let mut piece = vec![0; PIECE_MAX as usize];
     let step = stamp.length.div_ceil(DIGESTED_MAX) * PIECE_MAX;

@@ -3,8 +3,8 @@
 //! cache's `body_max` is buffered.
 
 use super::{PolledFrame, ResponseBody, ResponseError, StreamedBody, upstream_body::UpstreamBody};
-use crate::cache::coming_body::{BodyPiece, BodyReader};
 use bytes::Bytes;
+use cache::coming_body::{BodyPiece, BodyReader};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
@@ -82,9 +82,9 @@ impl RelayedBody {
 }
 
 /// The sending side of a [`RelayedBody`].
-pub(in crate::request) struct Relay(mpsc::UnboundedSender<RelayedFrame>);
+pub(crate) struct Relay(mpsc::UnboundedSender<RelayedFrame>);
 
-pub(in crate::request) enum RelayedFrame {
+pub(crate) enum RelayedFrame {
     Piece(BodyPiece),
     /// The response is not cached. Holds the next frame and the rest of the body, which the caller
     /// then reads directly.
@@ -94,7 +94,7 @@ pub(in crate::request) enum RelayedFrame {
 
 impl Relay {
     /// Returns a relay, and the body that yields what is sent into it.
-    pub(in crate::request) fn new(length: Option<u64>) -> (Self, ResponseBody) {
+    pub(crate) fn new(length: Option<u64>) -> (Self, ResponseBody) {
         let (sender, frames) = mpsc::unbounded_channel();
         let body = UpstreamBody::Relayed(Box::new(RelayedBody {
             frames,
@@ -109,7 +109,7 @@ impl Relay {
     }
 
     /// Sends the last frame to the caller, unless the caller has left.
-    pub(in crate::request) fn end(self, last: RelayedFrame) {
+    pub(crate) fn end(self, last: RelayedFrame) {
         let _ = self.0.send(last);
     }
 }
@@ -121,7 +121,7 @@ impl BodyReader for Relay {
 }
 
 /// Returns a body of bytes in memory that are followed by trailers.
-pub(in crate::request) fn body_with_trailers(bytes: Bytes, trailers: HeaderMap) -> ResponseBody {
+pub(crate) fn body_with_trailers(bytes: Bytes, trailers: HeaderMap) -> ResponseBody {
     let (relay, body) = Relay::new(None);
     if !bytes.is_empty() {
         relay.send(BodyPiece::Data(bytes));
@@ -136,7 +136,7 @@ pub(in crate::request) fn body_with_trailers(bytes: Bytes, trailers: HeaderMap) 
 
 /// Streams a body that is too large to cache to all requests that have begun to receive it, at the
 /// pace of the slowest.
-pub(in crate::request) async fn pass_on(
+pub(crate) async fn pass_on(
     first: Frame<Bytes>,
     mut body: ResponseBody,
     mut readers: Vec<Box<dyn BodyReader>>,

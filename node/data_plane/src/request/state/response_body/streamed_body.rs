@@ -1,8 +1,9 @@
 //! Reads a response body that is still arriving, within the idle timeout and the total deadline.
 
 use super::{PolledFrame, ResponseError, upstream_body::UpstreamBody};
-use crate::{outbound::request_body::UploadStatus, request::connection::timer::has_fired};
+use crate::request::connection::timer::has_fired;
 use http_body::{Body as _, SizeHint};
+use outbound::request_body::UploadStatus;
 use std::{
     pin::Pin,
     sync::Arc,

@@ -2,23 +2,21 @@
 //! early, it reports the error in the caller's protocol.
 
 use super::ResponseError;
-use crate::{
-    outbound::request_body::{UploadFailure, UploadStatus},
-    protocol::transcoding::{
-        AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE,
-        end_of_stream,
-    },
-    request::{
-        rejection::Rejection,
-        state::{context::RequestContext, grpc_web::WebForm},
-    },
-    telemetry::request_id::RequestId,
+use crate::request::{
+    rejection::Rejection,
+    state::{context::RequestContext, grpc_web::WebForm},
 };
 use bytes::Bytes;
 use config::ApiConfig;
 use http::HeaderMap;
 use http_body::Frame;
+use outbound::request_body::{UploadFailure, UploadStatus};
 use std::sync::Arc;
+use telemetry::request_id::RequestId;
+use transcoding::{
+    AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE,
+    end_of_stream,
+};
 
 /// The state of the translation. `UpstreamBody::Translated` feeds it the endpoint's frames.
 pub(crate) struct TranslatedBody {
@@ -36,7 +34,7 @@ pub(crate) struct TranslatedBody {
 }
 
 impl TranslatedBody {
-    pub(in crate::request) fn new(answers: Answers, upload: CallUpload, first: Bytes) -> Self {
+    pub(crate) fn new(answers: Answers, upload: CallUpload, first: Bytes) -> Self {
         Self {
             answers,
             upload,
@@ -173,7 +171,7 @@ impl TranslatedBody {
 }
 
 /// The protocol into which an endpoint's gRPC messages are translated for the caller.
-pub(in crate::request) enum Answers {
+pub(crate) enum Answers {
     Json(AnswerStream),
     Connect(ConnectStream),
     Web(WebForm),
@@ -209,13 +207,13 @@ impl Answers {
 /// Watches the request body of a gRPC call, which shoal may still refuse after the endpoint has
 /// begun its response. The call to the endpoint is cancelled then, and the response itself only
 /// shows that it breaks off.
-pub(in crate::request) struct CallUpload {
+pub(crate) struct CallUpload {
     status: Option<Arc<UploadStatus>>,
     request_id: RequestId,
 }
 
 impl CallUpload {
-    pub(in crate::request) fn of(context: CallContext<'_>) -> Self {
+    pub(crate) fn of(context: CallContext<'_>) -> Self {
         Self {
             status: context.upload.cloned(),
             request_id: context.request_id.clone(),
@@ -223,7 +221,7 @@ impl CallUpload {
     }
 
     /// Returns why shoal has ended the request body, or `None` if it has not.
-    pub(in crate::request) fn rejection(&self) -> Option<Rejection> {
+    pub(crate) fn rejection(&self) -> Option<Rejection> {
         let status = self.status.as_deref()?;
         // The caller has broken the upload off, and not shoal.
         if status.failure() == Some(UploadFailure::Broken) {
@@ -237,15 +235,15 @@ impl CallUpload {
 /// The parts of a request's context that are needed to translate it into a gRPC call, and the
 /// response back.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct CallContext<'a> {
+pub(crate) struct CallContext<'a> {
     /// The configured APIs. Only the translation of the request needs them.
-    pub(in crate::request) apis: &'a [Arc<ApiConfig>],
-    pub(in crate::request) upload: Option<&'a Arc<UploadStatus>>,
-    pub(in crate::request) request_id: &'a RequestId,
+    pub(crate) apis: &'a [Arc<ApiConfig>],
+    pub(crate) upload: Option<&'a Arc<UploadStatus>>,
+    pub(crate) request_id: &'a RequestId,
 }
 
 impl<'a> CallContext<'a> {
-    pub(in crate::request) fn of(context: &'a RequestContext) -> Self {
+    pub(crate) fn of(context: &'a RequestContext) -> Self {
         Self {
             apis: &[],
             upload: context.attempts.upload.as_ref(),

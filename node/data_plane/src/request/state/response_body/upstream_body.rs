@@ -5,16 +5,14 @@ use super::{
     PolledFrame, ResponseError, call_body::CallBody, compressor::Compressor, file_body::FileBody,
     relayed_body::RelayedBody, translated_body::TranslatedBody,
 };
-use crate::{
-    bodies::{copy::BodyWatcher, event_filter::EventFilter},
-    outbound::{
-        request_body::AccessEnd,
-        upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
-    },
-    protocol::http2::ReceivedBody,
-};
+use bodies::{copy::BodyWatcher, event_filter::EventFilter};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use outbound::{
+    request_body::AccessEnd,
+    upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
+};
+use protocol::http2::ReceivedBody;
 use std::{
     fmt,
     pin::Pin,

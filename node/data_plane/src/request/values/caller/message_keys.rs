@@ -7,30 +7,31 @@ use super::{
     Caller, Proof,
     passed_values::{self, PassedValues},
 };
-use crate::{cache::key::KeyWriter, request::values::caller_values};
+use crate::request::values::caller_values;
 use actors::credentials::identity::Credential;
+use cache::key::KeyWriter;
 use config::Route;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The caller of a route with a queue.
-pub(in crate::request) struct MessageSender<'a> {
+pub(crate) struct MessageSender<'a> {
     /// `None` for an anonymous caller.
-    pub(in crate::request) caller: Option<Caller<'a>>,
-    pub(in crate::request) route: &'a Route,
-    pub(in crate::request) host: &'a str,
+    pub(crate) caller: Option<Caller<'a>>,
+    pub(crate) route: &'a Route,
+    pub(crate) host: &'a str,
     /// The host that a trusted proxy has named in place of `host`.
-    pub(in crate::request) forwarded_host: Option<&'a HeaderValue>,
+    pub(crate) forwarded_host: Option<&'a HeaderValue>,
     /// The headers before the route's edits.
-    pub(in crate::request) sent_headers: &'a HeaderMap,
+    pub(crate) sent_headers: &'a HeaderMap,
     /// The headers for the endpoint, and the names of those that authorisers and processors have
     /// set.
-    pub(in crate::request) headers: &'a HeaderMap,
-    pub(in crate::request) set_by_services: &'a [HeaderName],
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) set_by_services: &'a [HeaderName],
 }
 
 impl<'a> MessageSender<'a> {
     /// Whether the sender can be told from all others, so that it cannot suppress their messages.
-    pub(in crate::request) fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| {
             caller.is_one_caller(|proof| proof.names_caller() || proof.names_application())
         })
@@ -44,7 +45,7 @@ impl<'a> MessageSender<'a> {
     }
 
     /// Hashes the caller and all that the route passes on of it.
-    pub(in crate::request) fn key(&self) -> u128 {
+    pub(crate) fn key(&self) -> u128 {
         // The sender of a webhook has no credential that is rotated.
         let sender = self.route_and_caller(if self.is_webhook() {
             Caller::write_credentials
@@ -89,7 +90,7 @@ impl<'a> MessageSender<'a> {
 impl Caller<'_> {
     /// Writes who may ask for the status of a message. That stays the same when the caller gets a
     /// new token, even with other scopes.
-    pub(in crate::request) fn write_status_key(&self, writer: &mut KeyWriter) {
+    pub(crate) fn write_status_key(&self, writer: &mut KeyWriter) {
         self.write_client(writer);
         for Proof { identity, .. } in &self.proofs {
             writer.add_optional(identity.claims.text("sub").as_deref());

@@ -5,7 +5,6 @@
 //! twice, and one too few would lose a message.
 
 use super::MessageSender;
-use crate::protocol::known_headers::{QUALIFYING_HEADERS, is_of_transit};
 use crate::request::values::cookies::cookies;
 use actors::credentials::{
     api_keys::strip_bearer,
@@ -18,6 +17,7 @@ use config::{
     RequestVariable, SentValue, ValueTemplate, ValueTemplatePart,
 };
 use http::{HeaderMap, HeaderName};
+use protocol::known_headers::{QUALIFYING_HEADERS, is_of_transit};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,10 @@
 //! Formats the parts of a limit's key for display to operators.
 
-use crate::{protocol::caller_address::address_text, request::state::head::KeyInputs};
+use crate::request::state::head::KeyInputs;
 use config::KeyPart;
 use http::{HeaderName, header};
 use ipnet::Ipv6Net;
+use protocol::caller_address::address_text;
 use std::net::IpAddr;
 
 /// Returns the name of a part of a limit's key, as it is written in the configuration.

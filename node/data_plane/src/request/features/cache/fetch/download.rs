@@ -2,19 +2,17 @@
 //! as it arrives.
 
 use super::{AttemptEnd, Fetch, Fetched, Storable, Timing, WaitingCaller};
-use crate::{
-    cache::{
-        coming_body::{BodyPiece, BodyReader as _, ComingBody},
-        fetches::{FetchFailure, Offer},
-        outcome::NotStored,
-        store::Reservation,
-    },
-    request::state::response_body::{
-        ResponseBody, ResponseError,
-        relayed_body::{self, Relay, RelayedFrame},
-    },
+use crate::request::state::response_body::{
+    ResponseBody, ResponseError,
+    relayed_body::{self, Relay, RelayedFrame},
 };
 use bytes::Bytes;
+use cache::{
+    coming_body::{BodyPiece, BodyReader as _, ComingBody},
+    fetches::{FetchFailure, Offer},
+    outcome::NotStored,
+    store::Reservation,
+};
 use http::response::Parts;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;

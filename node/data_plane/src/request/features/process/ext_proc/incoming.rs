@@ -1,19 +1,17 @@
 //! Reads the messages of a processor from its stream.
 
-use crate::{
-    bodies::{fault::BodyFault, memory::MemoryBudget},
-    protocol::grpc_prefix::GrpcPrefix,
-    request::{
-        features::process::{Stop, error::ProcessorError},
-        state::response_body::{ResponseBody, ResponseError},
-    },
+use crate::request::{
+    features::process::{Stop, error::ProcessorError},
+    state::response_body::{ResponseBody, ResponseError},
 };
+use bodies::{fault::BodyFault, memory::MemoryBudget};
 use bytes::{Buf as _, Bytes};
 use config::WHOLE_BODY_MAX;
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use proto::external_processor::ProcessingResponse;
+use protocol::grpc_prefix::GrpcPrefix;
 use tokio::sync::mpsc;
 
 /// The longest message of a processor, in bytes: a whole body, and 1 MiB for changes of headers.

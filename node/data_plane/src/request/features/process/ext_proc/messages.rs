@@ -1,20 +1,18 @@
 //! Interprets the fields of `ext_proc` messages, as specified in Envoy's `external_processor.proto`
 //! and `processing_mode.proto`.
 
-use crate::{
-    live::auth::{self, RefusedResponse},
-    request::{
-        features::process::{
-            changes::{HeadChange, final_status},
-            error::ProcessorError,
-        },
-        rejection::call_error::ImmediateStatus,
-        values::transform::has_no_body,
+use crate::request::{
+    features::process::{
+        changes::{HeadChange, final_status},
+        error::ProcessorError,
     },
+    rejection::call_error::ImmediateStatus,
+    values::transform::has_no_body,
 };
 use bytes::Bytes;
 use config::{ProcessorConfig, ShownPart};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use live::auth::{self, RefusedResponse};
 use proto::external_processor::{
     self as messages, CommonResponse, ImmediateResponse, ProcessingMode, ProtocolConfiguration,
     body_mutation::Mutation,

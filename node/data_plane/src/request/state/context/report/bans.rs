@@ -1,24 +1,18 @@
 //! Counts a finished request for the rules that ban callers.
 
 use super::{EndedRequest, RequestReport};
-use crate::{
-    live::bans::{BanCaller, StruckAt},
-    request::rejection::CredentialRefusal,
-};
+use crate::request::rejection::CredentialRefusal;
 use actors::credentials::{identity::Credential, token_verifier::TokenRefusal};
 use cluster::bans::BanTime;
 use config::AuthProvider;
 use http::StatusCode;
+use live::bans::{BanCaller, StruckAt};
 use std::sync::Arc;
 
 impl RequestReport {
     /// Notes what tells guessing from a script that keeps sending its expired opaque token. An
     /// issuer calls both inactive.
-    pub(in crate::request) fn note_for_bans(
-        &mut self,
-        provider: &AuthProvider,
-        why: &CredentialRefusal,
-    ) {
+    pub(crate) fn note_for_bans(&mut self, provider: &AuthProvider, why: &CredentialRefusal) {
         let notes = self.rules.get_or_insert_default();
         let is_inactive = *why == CredentialRefusal::Token(TokenRefusal::Inactive);
         notes.has_inactive_token |= is_inactive;

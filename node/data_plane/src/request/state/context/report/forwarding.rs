@@ -4,19 +4,17 @@
 //! `trusted_proxies` is the usual cause of a redirect loop, and of one limit for all callers.
 
 use super::RequestReport;
-use crate::{
-    protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_PROTO},
-    request::state::hints,
-    telemetry::outcomes::{Redirect, RedirectChains, RedirectVerdict},
-};
+use crate::request::state::hints;
 use cluster::stable_hash;
 use config::{KeyPart, unix_seconds};
 use http::{HeaderMap, Method, header};
+use protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use telemetry::outcomes::{Redirect, RedirectChains, RedirectVerdict};
 
 /// What the forwarded headers of an untrusted peer have said.
 #[derive(Clone, Copy, Default)]
-pub(in crate::request) struct IgnoredForwarding {
+pub(crate) struct IgnoredForwarding {
     /// A hash of the caller's address. 0 if none was named.
     caller: u32,
     is_https: bool,
@@ -24,7 +22,7 @@ pub(in crate::request) struct IgnoredForwarding {
 
 impl IgnoredForwarding {
     #[cold]
-    pub(in crate::request) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let forwarded = headers.get(header::FORWARDED).map(|value| value.as_bytes());
         let caller = headers
             .get(X_FORWARDED_FOR)
@@ -43,7 +41,7 @@ impl IgnoredForwarding {
         }
     }
 
-    pub(in crate::request) fn names_caller(self) -> bool {
+    pub(crate) fn names_caller(self) -> bool {
         self.caller != 0
     }
 }
@@ -93,7 +91,7 @@ impl RequestReport {
 
     /// Notes whether a limit by address has refused one of several callers behind one peer.
     /// `last_caller` has the one that was refused before.
-    pub(in crate::request) fn note_limit_key(&mut self, key: &[KeyPart], last_caller: &AtomicU32) {
+    pub(crate) fn note_limit_key(&mut self, key: &[KeyPart], last_caller: &AtomicU32) {
         let caller = self.ignored_forwarding.caller;
         if key.contains(&KeyPart::ClientIp)
             && ![0, caller].contains(&last_caller.swap(caller, Relaxed))

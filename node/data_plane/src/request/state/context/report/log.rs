@@ -1,19 +1,17 @@
 //! Writes a finished request to the access log and to the list of recent requests.
 
 use super::{EndedRequest, RemainingLimit, RequestReport, symptoms};
-use crate::{
-    cache::outcome::CacheOutcome,
-    request::connection::failures,
-    telemetry::{
-        access_log::{AccessLogLine, AttemptRecord, RequestRecord},
-        outcomes::Outcome,
-        recent_requests::{RequestKind, RequestOutcome},
-        rule_notes::RuleNotes,
-    },
-};
+use crate::request::connection::failures;
+use cache::outcome::CacheOutcome;
 use config::LimitName;
 use http::{StatusCode, Version, uri::PathAndQuery};
 use std::time::Duration;
+use telemetry::{
+    access_log::{AccessLogLine, AttemptRecord, RequestRecord},
+    outcomes::Outcome,
+    recent_requests::{RequestKind, RequestOutcome},
+    rule_notes::RuleNotes,
+};
 
 impl RequestReport {
     /// Writes the request to the access log and to the list of recent requests, if it qualifies for

@@ -2,19 +2,16 @@
 //! listener, route, provider and service.
 
 use super::{EndedRequest, RequestReport};
-use crate::request::rejection::caller_gone_status;
-use crate::{
-    request::state::attempts::Attempts,
-    telemetry::{
-        metrics::Unrouted,
-        outcomes::{OWN_PAGES, Outcome, OutcomeCounter, RedirectVerdict, Unserved},
-        rule_notes::RefusingProvider,
-    },
-};
+use crate::request::{rejection::caller_gone_status, state::attempts::Attempts};
 use api::outcomes::{Reason, SubjectKind};
 use config::{Destination, ErrorClass, ErrorCode, KeyPart, RouteAction, ServiceName};
 use http::{Method, StatusCode};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
+use telemetry::{
+    metrics::Unrouted,
+    outcomes::{OWN_PAGES, Outcome, OutcomeCounter, RedirectVerdict, Unserved},
+    rule_notes::RefusingProvider,
+};
 
 impl RequestReport {
     #[inline(always)]

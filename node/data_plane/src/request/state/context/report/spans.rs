@@ -2,20 +2,16 @@
 //! and slow requests get spans even if they were not sampled.
 
 use super::{EndedRequest, RequestReport};
-use crate::{
-    request::state::{
-        attempts::{Attempts, EndpointAttempt},
-        context::tracing::RequestTracing,
-    },
-    telemetry::{
-        otlp::{
-            AttemptSpan, CallPurpose, GrpcCall, GrpcStatus, RequestSpan, SpanTime, TraceSettings,
-        },
-        outcomes::Outcome,
-    },
+use crate::request::state::{
+    attempts::{Attempts, EndpointAttempt},
+    context::tracing::RequestTracing,
 };
 use config::{ErrorCode, LimitName};
 use http::{StatusCode, header, uri::PathAndQuery};
+use telemetry::{
+    otlp::{AttemptSpan, CallPurpose, GrpcCall, GrpcStatus, RequestSpan, SpanTime, TraceSettings},
+    outcomes::Outcome,
+};
 
 /// The initial size of the buffer for a request's encoded trace spans, in bytes: enough for two
 /// spans.

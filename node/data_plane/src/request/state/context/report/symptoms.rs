@@ -2,11 +2,11 @@
 //! operators.
 
 use super::{EndedRequest, RequestReport};
-use crate::telemetry::{
-    metrics::SETTING_REFUSALS, problems::requests::Symptom, recent_requests::RequestOutcome,
-};
 use config::{ErrorCode, format_duration};
 use std::time::Duration;
+use telemetry::{
+    metrics::SETTING_REFUSALS, problems::requests::Symptom, recent_requests::RequestOutcome,
+};
 
 /// The status of a request whose caller has not waited for the response.
 const CALLER_GONE: u16 = 499;

@@ -4,10 +4,10 @@
 //! The compression levels and window sizes are chosen to limit memory use. Higher levels take
 //! several times the CPU time to save a few percent of the size.
 
-use crate::protocol::content_coding::ContentCoding;
 use brotli::{CompressorWriter, enc::BrotliEncoderParams};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
+use protocol::content_coding::ContentCoding;
 use std::io::{self, Write};
 
 const GZIP_LEVEL: u32 = 4;
@@ -20,7 +20,7 @@ const BROTLI_BUFFER_SIZE: usize = 4096;
 const WINDOW: u8 = 16;
 
 /// The most memory that an encoder takes, as measured, with its output.
-pub(in crate::request) const fn memory_max(coding: ContentCoding) -> usize {
+pub(crate) const fn memory_max(coding: ContentCoding) -> usize {
     match coding {
         ContentCoding::Zstd => 1 << 20,
         ContentCoding::Brotli => 2 << 20,

@@ -1,8 +1,9 @@
 use super::*;
-use crate::{bodies::memory::MemoryBudget, telemetry::metrics::Counter};
+use bodies::memory::MemoryBudget;
 use futures_util::task::noop_waker_ref;
 use std::{collections::VecDeque, io::Read as _};
 use strum::VariantArray;
+use telemetry::metrics::Counter;
 
 /// A test body that yields the listed frames in order. A `None` entry makes one poll return
 /// `Pending`.

@@ -1,0 +1,215 @@
+//! Decides which sections a configuration file may have. Per-node sections are in the node's local
+//! file; those that all nodes share may be in configuration documents stored in the cluster.
+
+use crate::file::{ClusterTable, ConfigReader, ConfigValue, NodeTable, Root};
+use config::{MAIN_DOCUMENT, problem::codes, source_text::Span};
+use toml::de::{DeTable, DeValue};
+
+/// The top-level configuration sections that differ between nodes.
+pub(crate) const NODE_SECTIONS: [&str; 11] = [
+    "node",
+    "cluster",
+    "config",
+    "listen",
+    "acme",
+    "cache",
+    "kubernetes",
+    "key_vault",
+    "admin",
+    "telemetry",
+    "drills",
+];
+/// The configuration sections that apply to the routes of all documents (the configuration files
+/// stored in the cluster).
+const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
+/// The cluster-wide sections that any configuration document may have, and not only the one named
+/// `main`.
+const DOCUMENT_SECTIONS: [&str; 8] = [
+    "service",
+    "api",
+    "queue",
+    "processor",
+    "lookup",
+    "route",
+    "tunnel",
+    "limit",
+];
+
+/// The role in which a configuration file and its includes are read. It decides which sections are
+/// allowed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileRole<'d> {
+    /// The node's local configuration file, when it may have every section.
+    Own,
+    /// The node's own file, when routes and the other shared sections come from documents stored in
+    /// the cluster.
+    OwnBesideDocuments,
+    /// The node's local configuration file, read only for its `[key_vault]` and `[node]` sections.
+    KeyVaultAccess,
+    /// The node's local configuration file, read only for the keys that say which node it is and
+    /// where its state is.
+    Identity {
+        with_authority: bool,
+    },
+    Document(&'d str),
+    /// A file that is being packed to be stored in the cluster as a document, whose name is not
+    /// known yet.
+    Draft,
+}
+
+/// A cluster-wide configuration section, such as `[service]`, found in the node's local file.
+pub(crate) struct SharedSection {
+    pub(crate) name: &'static str,
+    pub(crate) at: Span,
+}
+
+impl FileRole<'_> {
+    /// Removes the sections that a configuration file in this role does not use, so that their
+    /// files and variables are never read. Returns the cluster-wide sections of the node's own file
+    /// except `[auth]`, which may be there to authenticate operators.
+    pub(crate) fn select_sections(
+        self,
+        file: u32,
+        table: &mut DeTable<'_>,
+        r: &mut ConfigReader<'_>,
+    ) -> Vec<SharedSection> {
+        if self == Self::KeyVaultAccess {
+            keep_only::<Root>(table, &["version", "include", "key_vault", "node"]);
+            return Vec::new();
+        }
+
+        if let Self::Identity { with_authority } = self {
+            keep_only::<Root>(table, &["version", "include", "node", "cluster"]);
+            if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
+                keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
+            }
+
+            if let Some(DeValue::Table(cluster)) =
+                table.get_mut("cluster").map(toml::Spanned::get_mut)
+            {
+                keep_only::<ClusterTable>(
+                    cluster,
+                    if with_authority {
+                        &["name", "bind", "authority"]
+                    } else {
+                        &["name", "bind"]
+                    },
+                );
+            }
+
+            return Vec::new();
+        }
+
+        let mut find = |name: &str, remove: bool| {
+            let at = Span::new(file, table.get_key_value(name)?.0.span());
+            if remove {
+                table.remove(name);
+            }
+            Some(at)
+        };
+
+        if matches!(self, Self::Own | Self::OwnBesideDocuments) {
+            let names = DOCUMENT_SECTIONS
+                .into_iter()
+                .chain(MAIN_SECTIONS)
+                .filter(|name| *name != "auth");
+            return names
+                .filter_map(|name| {
+                    Some(SharedSection {
+                        name,
+                        at: find(name, self != Self::Own)?,
+                    })
+                })
+                .collect();
+        }
+
+        for name in NODE_SECTIONS {
+            let Some(at) = find(name, true) else { continue };
+            let problem = r.problems.warning(
+                codes::NODE_SECTION,
+                at,
+                format!("[{name}] has no effect in a file that is uploaded with `shoal apply`"),
+            );
+            problem.help("move this section to each node's configuration file");
+        }
+
+        if matches!(self, Self::Document(name) if name != MAIN_DOCUMENT) {
+            for name in MAIN_SECTIONS {
+                let Some(at) = find(name, true) else { continue };
+                let problem = r.problems.error(
+                    codes::MAIN_SECTION,
+                    at,
+                    format!("[{name}] is only allowed in the `{MAIN_DOCUMENT}` document"),
+                );
+                problem.help(format!(
+                    "move the section to that document, or apply this file with \
+                     `--name {MAIN_DOCUMENT}`"
+                ));
+            }
+        }
+
+        Vec::new()
+    }
+}
+
+/// Removes the keys of `T` that are not `wanted`. Unknown keys stay, so that a misspelt one is
+/// reported.
+fn keep_only<T: ConfigValue>(table: &mut DeTable<'_>, wanted: &[&str]) {
+    let schema = T::schema();
+    let keys = (schema.table().expect("a section is a table").keys)();
+    for key in keys.iter().filter(|key| !wanted.contains(&key.name)) {
+        table.remove(key.name);
+    }
+}
+
+impl SharedSection {
+    /// Reports that this section may not be in the local configuration file, because the node gets
+    /// it from the cluster.
+    pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
+        let header = if matches!(self.name, "route" | "tunnel") {
+            format!("[[{}]]", self.name)
+        } else {
+            format!("[{}]", self.name)
+        };
+
+        let message = format!(
+            "{header} is not allowed in the node's configuration file when source = \"cluster\""
+        );
+        let help = match self.name {
+            "auth" => {
+                "move the provider to the file that you upload with `shoal apply FILE --name \
+                 main`; only providers used by [[admin.operators]] stay in this file"
+            }
+            _ => "move this section to a separate file and upload it with `shoal apply FILE`",
+        };
+
+        r.problems
+            .error(codes::SHARED_SECTION, self.at, message)
+            .help(help);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_section_is_either_of_a_node_or_shared() {
+        let schema = Root::schema();
+        let mut keys: Vec<&str> = (schema.table().expect("a table").keys)()
+            .iter()
+            .map(|key| key.name)
+            .collect();
+
+        let mut known = [
+            &NODE_SECTIONS[..],
+            &MAIN_SECTIONS,
+            &DOCUMENT_SECTIONS,
+            &["version", "include"],
+        ]
+        .concat();
+        keys.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(keys, known);
+    }
+}

@@ -31,10 +31,12 @@ mod charged_work;
 mod departed_peers;
 mod document_api;
 mod drain_requests;
+mod earlier_peers;
 mod exclusion;
 mod expiry;
 mod freshness;
 mod gossip_run;
+mod identity;
 mod issuer_keys;
 mod join_options;
 mod keyring_survey;
@@ -53,7 +55,9 @@ mod missing_peers;
 mod mutual_view;
 mod own_address;
 mod own_info;
+mod peer_call;
 mod peer_handler;
+mod peer_port;
 mod problems;
 mod purge_messages;
 mod queue_commands;
@@ -61,7 +65,6 @@ mod quota_fetch;
 mod rate_handover;
 mod record_search;
 mod record_sync;
-mod repeated_ask;
 mod rotation;
 mod secret_copy;
 mod seeds;
@@ -82,11 +85,10 @@ use crate::{
     enrolment::EnrolmentServer,
     join_method::{JoinMethod, JoinMethodError},
     member_api::{AdminApiForMembers, DocumentApi, DrainRequests, QueueCommands},
-    tls::TlsAuthenticator,
 };
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
-    limiter::{Limiter, RemoteDecisions, SlotSync},
+    limiter::{Limiter, SlotSync},
     overload::RegionLoad,
     runtime::{
         background_task,
@@ -97,9 +99,7 @@ use background_tasks::ClusterTask;
 use cache::{ResponseCache, key::CacheSecret};
 use cache_tier::TierPeers;
 use cluster::{
-    BoxFuture, BoxStream, FileStamp, Listener, World,
-    exclusion::Exclusions,
-    freshness::{Freshness, PublishedAge},
+    World,
     gossip::{self, Gossip, Membership},
     join_token::JoinToken,
     keyring::Keyring,
@@ -107,15 +107,13 @@ use cluster::{
     log::{LogArea, LogLevel},
     member::{MemberInfo, MemberState},
     offload,
-    peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
     peers::{self, LocalPeer, Peers},
-    remembered_peers::RememberedPeers,
     store::{NodeStore, StoreError},
 };
-use config::{GatewayConfig, SeedAddress};
-use departed_peers::DepartedPeers;
+use config::GatewayConfig;
+use earlier_peers::EarlierPeers;
+use identity::{CertificateSource, Identity};
 pub use join_options::JoinOptions;
-use limit_messages::MessageRoutes;
 pub use limit_messages::RemoteDecisionResult;
 use live::{
     bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot,
@@ -124,25 +122,23 @@ use live::{
 use log_filter::LogFilter;
 use member_log::MemberReport;
 use outbound::Outbound;
-use queues::SigningKeys;
+use peer_port::PeerPort;
 pub use record_sync::Confirmations;
 use record_sync::RecordSync;
 use records::ReplicatedRecords;
 use std::{
     collections::BTreeMap,
-    io,
     net::SocketAddr,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        Arc, Mutex, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 use strum::VariantArray;
 use telemetry::events::{Event, EventKind, EventLog};
 use tls::{ReadFile, TicketKeys};
-use tokio::sync::Notify;
 
 const BUILD: &str = env!("CARGO_PKG_VERSION");
 
@@ -172,98 +168,54 @@ pub struct MemberEnvironment {
     pub document_api: Weak<dyn DocumentApi>,
 }
 
+/// What all parts of the membership need, and those parts. Each keeps its state to itself.
 pub struct ClusterNode {
     world: Arc<dyn World>,
     cluster_config: config::ClusterConfig,
     node_config: config::NodeConfig,
     generation: u64,
     store: Arc<NodeStore>,
-    enrolment: EnrolmentServer,
-    authenticator: Arc<DeferredAuthenticator>,
-    /// Where the certificate comes from.
-    certificate_source: Mutex<CertificateSource>,
     peers: Peers,
+    /// Whether there is a link to any peer.
+    is_linked: AtomicBool,
     gossip: Arc<Gossip>,
     /// The node's limiter, which also counts shared limits together with other nodes.
     limiter: Arc<Limiter>,
-    /// The cached next hops by which rate limit messages reach members of other regions.
-    message_routes: Mutex<MessageRoutes>,
-    record_sync: RecordSync,
-    first_sync: catch_up::FirstSync,
-    secrets: keyring_use::KeyringState,
-    secret_copy: secret_copy::SecretCopy,
-    expiry: expiry::ExpiryWatch,
     /// The API key registry, which gets its peppers from the keyring.
     keys: Arc<ApiKeyRegistry>,
     /// The response cache, which gets its secret from the keyring.
     cache: Arc<ResponseCache>,
-    /// The keyring's keys for signing messages in brokers.
-    pub signing_keys: arc_swap::ArcSwap<SigningKeys>,
-    tier_peers: TierPeers,
-    /// Extra time that is added to the timeouts of questions to other members. It is zero outside
-    /// tests.
+    /// The parts of the node that the cluster's tasks use. Unset until the node has started.
+    environment: OnceLock<MemberEnvironment>,
+    /// Is added to the timeouts of calls to other members. It is zero outside tests.
     extra_answer_time: Duration,
     /// Whether nodes like this one keep nothing when they end, so that none waits for one that left.
     is_state_temporary: bool,
-    /// Whether any peer has ever sent this node a message about cache purges.
-    has_purging_peers: AtomicBool,
-    other_caches: Mutex<cluster::purges::OtherCaches>,
-    remote_decisions: RemoteDecisions,
+
+    // Joining, and finding peers.
+    port: PeerPort,
+    identity: Identity,
+    enrolment: EnrolmentServer,
+    seeds: seeds::Seeds,
+    earlier_peers: EarlierPeers,
+    exclusions: exclusion::ExclusionWatch,
+    expiry: expiry::ExpiryWatch,
+
+    // Secrets and records.
+    secrets: keyring_use::KeyringState,
+    secret_copy: secret_copy::SecretCopy,
+    record_sync: RecordSync,
+    first_sync: catch_up::FirstSync,
+    record_age: freshness::RecordAgeWatch,
+
+    // Limits and the cache.
+    limit_exchange: limit_messages::LimitExchange,
     slot_sync: Mutex<SlotSync>,
-    /// The number of peers that were stored on disk when this node started, and the time of that
-    /// start.
-    known_at_start: (usize, Instant),
-    remembered: Mutex<RememberedPeers>,
-    /// Whether there is a link to any peer.
-    is_linked: AtomicBool,
-    /// The peers stored on disk that have left the cluster or were removed from it, and whose
-    /// addresses this node no longer tries.
-    departed: Mutex<DepartedPeers>,
-    /// The listening socket for peers. It is bound at the start, and kept here until the background
-    /// task that accepts peers, `door`, takes it.
-    listener: Mutex<Option<Box<dyn Listener>>>,
-    bound: SocketAddr,
-    /// Addresses that operators have given with `shoal join`.
-    operator_seeds: Mutex<Vec<SeedAddress>>,
-    /// What the seeds of the configuration have named at the last search; `None` before the first.
-    resolved_seeds: Mutex<Option<seeds::ResolvedSeeds>>,
-    /// A token for joining the cluster that was not needed, because the node already had a
-    /// certificate.
-    spare_token: Mutex<Option<JoinToken>>,
-    /// Notified when a link fails because the two nodes have different secrets.
-    keyring_mismatch: Notify,
-    /// Wakes the background task `seeds`, so that it searches for unknown cluster nodes at once.
-    seek_now: Notify,
-    /// The parts of the node that the cluster's tasks use. Unset until the node has started.
-    environment: OnceLock<MemberEnvironment>,
+    tier_peers: TierPeers,
+    peer_caches: purge_messages::PeerCaches,
+
     log_filter: Mutex<LogFilter>,
-    renewals: AtomicU64,
-    exclusions: Mutex<Exclusions>,
-    /// Whether an operator has made this node ready although the cluster refuses it.
-    is_exclusion_overridden: AtomicBool,
-    /// What has shown this node's state to be older than a peer's tombstones.
-    missed_revocation: Mutex<Option<cluster::replica::OldRevocation>>,
-    freshness: Mutex<Freshness>,
-    /// What `freshness` has last said, for requests to read.
-    published_age: arc_swap::ArcSwap<PublishedAge>,
-    /// The metadata of the node's state file when it was last read, to detect changes by others.
-    file_stamp: Mutex<Option<FileStamp>>,
 }
-
-/// Where this node's certificate for peers comes from.
-enum CertificateSource {
-    /// No certificate is needed: `--insecure-dev`.
-    None,
-    Token(JoinToken),
-    /// A certificate signed by a CA of the cluster, and renewed by this node.
-    Cluster(Arc<TlsAuthenticator>),
-    /// Certificate files that an operator provides and renews.
-    External(Arc<TlsAuthenticator>),
-}
-
-/// Authenticates peers once this node has a certificate, and refuses them before.
-#[derive(Default)]
-struct DeferredAuthenticator(OnceLock<Arc<dyn PeerAuthenticator>>);
 
 impl ClusterNode {
     /// Sets up this node's cluster membership: chooses how to join, and binds the address for
@@ -322,10 +274,10 @@ impl ClusterNode {
         let is_state_temporary = options.is_state_temporary
             || (cluster_config.authority.is_some() && node_config.state_dir.is_none());
 
-        let bound = listener.address();
+        let port = PeerPort::new(listener);
         let mut address = cluster_config.advertise;
         if address.port() == 0 {
-            address.set_port(bound.port());
+            address.set_port(port.address().port());
         }
         if address.ip().is_unspecified() {
             let peers = stored_peers.iter().map(|peer| peer.address);
@@ -333,46 +285,14 @@ impl ClusterNode {
             address.set_ip(found.ok_or(ClusterStartError::NoOwnAddress)?);
         }
 
-        let authenticator = Arc::new(DeferredAuthenticator::default());
-        let (certificate_source, keyring) = match method {
-            JoinMethod::Insecure { keyring } => {
-                authenticator.set(Arc::new(InsecureAuthenticator::new(
-                    node_config.name.clone(),
-                    Some(node_config.region.clone()),
-                )));
-                (CertificateSource::None, Some(keyring))
-            }
-            JoinMethod::Certificate {
-                tls, keyring, own, ..
-            } => {
-                let tls = Arc::new(tls);
-                authenticator.set(tls.clone());
-                (
-                    if own {
-                        CertificateSource::Cluster(tls)
-                    } else {
-                        CertificateSource::External(tls)
-                    },
-                    Some(keyring),
-                )
-            }
-            JoinMethod::Token(token) => (CertificateSource::Token(token), None),
-        };
-
-        let token = match certificate_source {
-            CertificateSource::Cluster(_) => {
-                options.token.as_ref().or(cluster_config.token.as_ref())
-            }
-            _ => None,
-        };
-
-        let spare_token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
-
         // A token that this node has already joined with brings nothing new.
-        let spare_token = spare_token.filter(|token| {
+        let token = options.token.as_ref().or(cluster_config.token.as_ref());
+        let token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
+        let unused_token = token.filter(|token| {
             token.unverified_grant().region == node_config.region
                 && store.join_token_number() != Some(token.unverified_grant().number)
         });
+        let (identity, keyring) = Identity::new(method, &node_config, unused_token);
 
         // Not the generation, which a disk from a snapshot and a wrong clock could repeat.
         limiter.count_quotas_as(&node_config.name, world.random_u64() as u32);
@@ -404,7 +324,7 @@ impl ClusterNode {
         Ok(Some(Arc::new_cyclic(|cluster_node: &Weak<Self>| Self {
             peers: Peers::new(
                 world.clone(),
-                authenticator.clone(),
+                identity.authenticator(),
                 me,
                 Arc::new(peer_handler::ClusterPeerHandler(cluster_node.clone())),
                 peers::PeerOptions::default().with_extra_time(options.extra_answer_time),
@@ -419,65 +339,40 @@ impl ClusterNode {
                 },
                 info,
             )),
+            is_linked: AtomicBool::new(false),
             limiter: limiter.clone(),
-            message_routes: Mutex::default(),
-            record_sync: RecordSync::default(),
-            first_sync: catch_up::FirstSync::default(),
-            secrets: keyring_use::KeyringState::new(keyring.clone(), store.roles()),
-            secret_copy: secret_copy::SecretCopy::new(options.region_secret.clone()),
-            expiry: expiry::ExpiryWatch::default(),
             keys: keys.clone(),
             cache: cache.clone(),
-            signing_keys: Arc::new(
-                keyring
-                    .as_ref()
-                    .map(SigningKeys::of_cluster)
-                    .unwrap_or_default(),
-            )
-            .into(),
-            tier_peers: TierPeers::default(),
+            environment: OnceLock::new(),
             extra_answer_time: options.extra_answer_time,
             is_state_temporary,
-            has_purging_peers: AtomicBool::new(false),
-            other_caches: Mutex::default(),
-            remote_decisions: RemoteDecisions::new(
-                node_config.name.clone(),
-                node_config.region.clone(),
-            ),
+            port,
+            identity,
+            enrolment: EnrolmentServer::new(cluster_config.name.clone(), store.clone()),
+            seeds: Default::default(),
+            exclusions: Default::default(),
+            expiry: Default::default(),
+            secrets: keyring_use::KeyringState::new(keyring, store.roles()),
+            secret_copy: secret_copy::SecretCopy::new(options.region_secret.clone()),
+            record_sync: Default::default(),
+            first_sync: Default::default(),
+            record_age: Default::default(),
+            limit_exchange: limit_messages::LimitExchange::new(&node_config),
             slot_sync: Mutex::new(SlotSync::new(
                 limiter,
                 &node_config.name,
                 stored_peers.len(),
                 world.now(),
             )),
-            known_at_start: (stored_peers.len(), world.now()),
-            remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
-            is_linked: AtomicBool::new(false),
-            departed: Mutex::default(),
-            enrolment: EnrolmentServer::new(cluster_config.name.clone(), store.clone()),
+            earlier_peers: EarlierPeers::new(stored_peers, world.now()),
+            tier_peers: Default::default(),
+            peer_caches: Default::default(),
+            log_filter: Mutex::default(),
             world: world.clone(),
             cluster_config,
             node_config,
             generation,
             store,
-            authenticator,
-            certificate_source: Mutex::new(certificate_source),
-            listener: Mutex::new(Some(listener)),
-            bound,
-            operator_seeds: Mutex::default(),
-            resolved_seeds: Mutex::default(),
-            spare_token: Mutex::new(spare_token),
-            keyring_mismatch: Notify::new(),
-            seek_now: Notify::new(),
-            environment: OnceLock::new(),
-            log_filter: Mutex::default(),
-            renewals: AtomicU64::new(0),
-            exclusions: Mutex::default(),
-            is_exclusion_overridden: AtomicBool::new(false),
-            missed_revocation: Mutex::default(),
-            freshness: Mutex::default(),
-            published_age: arc_swap::ArcSwap::default(),
-            file_stamp: Mutex::default(),
         })))
     }
 
@@ -524,7 +419,7 @@ impl ClusterNode {
 
     /// Returns the address that other nodes connect to, and the one that is bound.
     pub fn addresses(&self) -> (SocketAddr, SocketAddr) {
-        (self.peers.me().address, self.bound)
+        (self.peers.me().address, self.port.address())
     }
 
     pub(crate) fn node_name(&self) -> &Arc<str> {
@@ -561,21 +456,6 @@ impl ClusterNode {
 
     fn supervision(&self) -> Option<Arc<Supervision>> {
         self.environment()?.supervision.upgrade()
-    }
-
-    fn file_stamp(&self) -> MutexGuard<'_, Option<FileStamp>> {
-        lock(&self.file_stamp)
-    }
-
-    fn certificate_source(&self) -> MutexGuard<'_, CertificateSource> {
-        lock(&self.certificate_source)
-    }
-
-    fn tls(&self) -> Option<Arc<TlsAuthenticator>> {
-        match &*self.certificate_source() {
-            CertificateSource::None | CertificateSource::Token(_) => None,
-            CertificateSource::Cluster(tls) | CertificateSource::External(tls) => Some(tls.clone()),
-        }
     }
 
     /// Logs a line on standard error. The same line `about` the same thing is logged once a minute,
@@ -638,11 +518,6 @@ impl ClusterNode {
             environment.events.add(event);
         }
     }
-
-    /// How often this node's certificate was renewed.
-    pub(crate) fn renewals(&self) -> u64 {
-        self.renewals.load(Relaxed)
-    }
 }
 
 fn local_node(
@@ -687,40 +562,4 @@ fn member_info(
         is_diskless: node_config.state_dir.is_none(),
         health: BTreeMap::new(),
     }
-}
-
-impl DeferredAuthenticator {
-    /// Sets the authenticator, which can replace its own certificate later. Only the first call has
-    /// an effect.
-    fn set(&self, authenticator: Arc<dyn PeerAuthenticator>) {
-        let _ = self.0.set(authenticator);
-    }
-}
-
-impl PeerAuthenticator for DeferredAuthenticator {
-    fn accept(
-        &self,
-        stream: BoxStream,
-    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
-        match self.0.get() {
-            Some(authenticator) => authenticator.accept(stream),
-            None => Box::pin(async { Err(not_enrolled_yet()) }),
-        }
-    }
-
-    fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
-        match self.0.get() {
-            Some(authenticator) => authenticator.connect(stream),
-            None => Box::pin(async { Err(not_enrolled_yet()) }),
-        }
-    }
-}
-
-/// Returns the error for a peer connection while this node has no certificate yet. It does not
-/// count as a failed authentication, because the certificate is expected soon.
-fn not_enrolled_yet() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::NotConnected,
-        "this node has no certificate yet",
-    )
 }

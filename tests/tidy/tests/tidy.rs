@@ -134,10 +134,6 @@ const STATUS_CODES: &[(&str, &str)] = &[
         "the one list of what shoal answers by itself",
     ),
     (
-        "node/membership/src/cluster_node/peer_handler.rs",
-        "a peer is told that a member is not reached, in the words of the admin API",
-    ),
-    (
         "node/data_plane/src/request/values/transform.rs",
         "fixed answers have the status that the operator wrote",
     ),

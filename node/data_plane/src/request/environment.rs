@@ -92,7 +92,7 @@ impl RequestEnvironment {
         }
 
         match &self.cluster_node {
-            Some(cluster) => cluster.signing_keys.load_full(),
+            Some(cluster) => cluster.signing_keys(),
             None => {
                 let own = self.cache.secret.load();
                 Arc::new(SigningKeys::new(std::iter::once(&own.lasting[..])))

@@ -1,22 +1,26 @@
 //! The cluster as the admin API shows it, and its admin commands.
 
-use super::{ClusterNode, peer_handler::HOPS};
+use super::{
+    ClusterNode,
+    peer_call::{ANSWER_TIMEOUT, Delivery, request},
+};
 use crate::member_api::{
     ClusterBackend, ForgetRequest, MemberAnswer, MemberApiReply, MemberApiRequest, MemberLocation,
 };
-use api::NoAnswer;
-use api::members::{
-    ClusterMember, MemberLink, MemberView, MemberViews, RegionEndpoints, RegionReport, SeenMembers,
-    UnseenMember,
+use api::{
+    NoAnswer,
+    members::{
+        ClusterMember, MemberLink, MemberView, MemberViews, RegionEndpoints, RegionReport,
+        SeenMembers, UnseenMember,
+    },
 };
 use cluster::{
     gossip::Membership,
-    lock,
     member::{
         ClusterView, ForgetScope, Member, MemberInfo, MemberLiveness, MemberSource, RegionView,
     },
     offload,
-    peers::{AskRequest, LinkStatus},
+    peers::LinkStatus,
     topology,
     visibility::{Visibility, VisibilityMatrix},
 };
@@ -28,9 +32,6 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-
-/// The limit on stored seed addresses that operators have given.
-const OPERATOR_SEEDS_MAX: usize = 64;
 
 /// The API path at which a node lists the cluster members that it sees.
 pub(super) const SEES_PATH: &str = "/v1/sees";
@@ -81,16 +82,7 @@ impl ClusterBackend for ClusterNode {
     }
 
     fn join(&self, seed: SeedAddress) {
-        let mut seeds = lock(&self.operator_seeds);
-        if !seeds.contains(&seed) {
-            if seeds.len() >= OPERATOR_SEEDS_MAX {
-                seeds.remove(0);
-            }
-            seeds.push(seed);
-        }
-
-        drop(seeds);
-        self.seek_now.notify_one();
+        self.seeds.add(seed);
     }
 
     fn forget(&self, request: &ForgetRequest) -> Vec<String> {
@@ -109,7 +101,7 @@ impl ClusterBackend for ClusterNode {
         if !self.gossip.forget(&forget) && !had_missing_peers {
             return Vec::new();
         }
-        lock(&self.freshness).forget_inherited_losses();
+        self.record_age.forget_inherited_losses();
 
         let gone: Vec<Arc<str>> = view
             .members
@@ -228,12 +220,6 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The most cluster members to which one admin API request is sent. They are asked concurrently.
-const ASKED_MAX: usize = 128;
-
-/// How long each cluster member has to respond to an API request from this node.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl ClusterNode {
     /// Returns which members see each other: each member's own view, or what it has published by
     /// gossip if it does not respond.
@@ -252,44 +238,24 @@ impl ClusterNode {
         member_views(&view, views)
     }
 
-    /// Requests an API path from the other live members concurrently, each with its own timeout. At
-    /// most `ASKED_MAX` members are asked.
+    /// Requests a path of the admin API from the other live members at once.
     pub async fn ask_all_members(&self, path: &str, query: &str) -> Vec<MemberAnswer> {
-        let view = self.gossip.view();
-        let others: Vec<Arc<str>> = view
-            .alive()
-            .map(|member| member.name.clone())
-            .filter(|name| *name != view.me)
-            .take(ASKED_MAX)
-            .collect();
-
-        futures_util::future::join_all(
-            others
-                .into_iter()
-                .map(|member| self.ask_member(member, path, query)),
-        )
-        .await
+        let members = self.other_live_members().into_iter();
+        futures_util::future::join_all(members.map(|member| self.ask_member(member, path, query)))
+            .await
     }
 
+    /// Requests a path of the admin API from a member. An error of that API is JSON too, and counts
+    /// as an answer.
     pub async fn ask_member(&self, member: Arc<str>, path: &str, query: &str) -> MemberAnswer {
-        let ask = AskRequest {
-            to: member.to_string(),
-            path: path.into(),
-            query: query.into(),
-            hops_left: HOPS,
-        };
+        let by = Delivery::Relayed;
+        let ask = request(&member, path.into(), query.into(), by);
         let asked = self.world.wall_time();
 
-        let page = match tokio::time::timeout(
-            ANSWER_TIMEOUT + self.extra_answer_time,
-            self.forward_ask(None, ask),
-        )
-        .await
-        {
-            Err(_) => Err("the member did not respond in time".into()),
-            Ok(Err(why)) => Err(why.to_string().into()),
-            Ok(Ok(reply)) if reply.status == 404 => Err(NoAnswer::OlderRelease),
-            Ok(Ok(reply)) => serde_json::from_slice(&reply.body)
+        let page = match self.send(&member, ask, by, Some(ANSWER_TIMEOUT)).await {
+            Err(error) => Err(error.into()),
+            Ok(reply) if reply.status == 404 => Err(NoAnswer::OlderRelease),
+            Ok(reply) => serde_json::from_slice(&reply.body)
                 .map_err(|error| format!("the member returned invalid JSON: {error}").into()),
         };
 
@@ -328,20 +294,19 @@ impl ClusterNode {
 
     /// Requests an admin API path from another cluster member, directly or through other members.
     pub async fn request_member_page(&self, asked: &MemberApiRequest) -> MemberApiReply {
-        let ask = AskRequest {
-            to: asked.member.clone(),
-            path: asked.path.clone(),
-            query: asked.query.clone(),
-            hops_left: HOPS,
-        };
+        let (path, query) = (asked.path.clone(), asked.query.clone());
+        let ask = request(&asked.member, path, query, Delivery::Relayed);
 
-        match self.forward_ask(None, ask).await {
+        match self.relay(None, ask).await {
             Ok(reply) => MemberApiReply::Page {
                 status: u16::try_from(reply.status).unwrap_or_default(),
                 content_type: reply.content_type,
                 body: reply.body,
             },
-            Err(unreachable) => self.unreachable_reply(&asked.member, &unreachable),
+            Err(why) => MemberApiReply::Unreachable {
+                why: why.to_string(),
+                gone: self.gone_for(&asked.member),
+            },
         }
     }
 

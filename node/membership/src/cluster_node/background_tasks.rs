@@ -3,7 +3,7 @@
 
 use super::ClusterNode;
 use actors::runtime::background_task::BackgroundTask;
-use cluster::{BoxFuture, gossip::Membership, lock, log::LogLevel};
+use cluster::{BoxFuture, gossip::Membership, log::LogLevel};
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -111,7 +111,7 @@ impl BackgroundTask for ClusterBackgroundTask {
             ClusterTask::Certificate => cluster_node.certificate_json(),
             ClusterTask::Door => {
                 json!({
-                    "bound": cluster_node.bound.to_string(),
+                    "bound": cluster_node.port.address().to_string(),
                     "advertised": cluster_node.peers.me().address.to_string(),
                 })
             }
@@ -150,19 +150,19 @@ impl BackgroundTask for ClusterBackgroundTask {
 
 impl ClusterNode {
     async fn accept_peers(&self) -> String {
-        let held = lock(&self.listener).take();
+        let held = self.port.take_listener();
         let mut listener = match held {
             Some(listener) => listener,
             // An earlier run of this task used the listener from the start.
             None => loop {
-                match self.world.listen(self.bound).await {
+                match self.world.listen(self.port.address()).await {
                     Ok(listener) => break listener,
                     Err(error) => self.log(
                         LogLevel::Error,
                         "door",
                         &format!(
                             "cannot bind to {}: {error}; peers cannot connect to this node",
-                            self.bound
+                            self.port.address()
                         ),
                     ),
                 }

@@ -90,7 +90,7 @@ fn needs_peers(gateway: &GatewayConfig) -> bool {
 impl ClusterNode {
     /// Decides what the node waits for. Call it before the node serves or writes a record.
     pub async fn begin_catching_up(&self, records: &ReplicatedRecords, gateway: &GatewayConfig) {
-        let knows_peers = self.known_at_start.0 > 0;
+        let knows_peers = self.earlier_peers.count() > 0;
         let is_member_elsewhere = knows_peers || !self.has_joined();
         let has_records = self.has_joined() && !records.is_blank() && !self.store.awaits_records();
         if has_records || !is_member_elsewhere && self.is_first_node() {
@@ -125,7 +125,7 @@ impl ClusterNode {
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        !matches!(*self.certificate_source(), CertificateSource::Token(_))
+        !matches!(*self.identity.source(), CertificateSource::Token(_))
     }
 
     /// Whether `shoal cluster init` has created the cluster at this node, or its seeds name no

@@ -31,7 +31,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     pin::pin,
-    sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 use telemetry::events::{Event, EventKind};
@@ -60,7 +60,7 @@ impl ClusterNode {
         // has missed a lock-out.
         let mut chance = None;
         loop {
-            let next = match &*self.certificate_source() {
+            let next = match &*self.identity.source() {
                 CertificateSource::None => CertificateStep::Nothing,
                 CertificateSource::Token(token) => CertificateStep::Join(token.clone()),
                 CertificateSource::Cluster(tls) => CertificateStep::Renew(tls.clone()),
@@ -115,9 +115,8 @@ impl ClusterNode {
             .inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
         tls.set_lock_outs(enrolled.keyring.lock_outs());
         self.replace_keyring(|_| Some(enrolled.keyring.clone()));
-        self.authenticator.set(tls.clone());
-        *self.certificate_source() = CertificateSource::Cluster(tls);
-        self.seek_now.notify_one();
+        self.identity.set_certificate(tls);
+        self.seeds.search_now();
 
         self.log(
             LogLevel::Info,
@@ -136,7 +135,7 @@ impl ClusterNode {
     /// replaced its secrets while this node was down. The node's certificate is still valid then,
     /// but no peer links with it.
     async fn refresh_keyring(&self, tls: &TlsAuthenticator) {
-        let token = self.spare_token().clone();
+        let token = self.identity.spare_token().clone();
         let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else {
             return;
         };
@@ -152,7 +151,7 @@ impl ClusterNode {
         // to request.
         let enrolled = match tokio::time::timeout(REJOIN_MAX, self.enrol_with_token(token)).await {
             Ok(Ok(enrolled)) => enrolled,
-            Ok(Err(_)) => return *self.spare_token() = None,
+            Ok(Err(_)) => return *self.identity.spare_token() = None,
             Err(_) => return,
         };
 
@@ -164,7 +163,7 @@ impl ClusterNode {
             );
         }
 
-        *self.spare_token() = None;
+        *self.identity.spare_token() = None;
         self.replace_keyring(|ours| ours.map(|ours| enrolled.keyring.merged(ours)));
         self.peers.dial_again();
         self.log(
@@ -198,14 +197,10 @@ impl ClusterNode {
             .filter(|peer| peer.refused == Some(Reason::Secrets))
             .count();
 
-        self.tls().is_some_and(|tls| tls.is_locked_out())
+        self.identity.tls().is_some_and(|tls| tls.is_locked_out())
             || linked == 0
             || refused > linked
             || matches!(verified, Some(Err(JoinTokenRefusal::UnknownKey(_))))
-    }
-
-    fn spare_token(&self) -> MutexGuard<'_, Option<JoinToken>> {
-        lock(&self.spare_token)
     }
 
     /// Waits until the certificate is due for renewal, and renews it.
@@ -223,7 +218,7 @@ impl ClusterNode {
 
             tokio::select! {
                 biased;
-                () = self.keyring_mismatch.notified() => return self.refresh_keyring(tls).await,
+                () = self.identity.keyring_mismatch.notified() => return self.refresh_keyring(tls).await,
                 () = self.secrets.lock_outs_changed.notified() => continue,
                 () = tokio::time::sleep(due.min(SLEEP_MAX)) => {}
             }
@@ -241,7 +236,7 @@ impl ClusterNode {
         let has_time = validity.not_before <= wall
             && wall + 10 * RETRY_MAX < validity.not_after
             && !self.has_replaced_issuer(tls);
-        if has_time && self.known_at_start.0 > 0 && self.own_authority().is_some() {
+        if has_time && self.earlier_peers.count() > 0 && self.own_authority().is_some() {
             let _ = tokio::time::timeout(RETRY_MAX, async {
                 while self.peers.links().is_empty() && links.changed().await.is_ok() {}
             })
@@ -283,7 +278,7 @@ impl ClusterNode {
         while tls.validity() == before {
             tokio::select! {
                 biased;
-                () = self.keyring_mismatch.notified() => self.refresh_keyring(tls).await,
+                () = self.identity.keyring_mismatch.notified() => self.refresh_keyring(tls).await,
                 _ = &mut pause => return,
             }
         }
@@ -301,7 +296,7 @@ impl ClusterNode {
     /// Counts a renewal and adds its event. Call it before waiting for the disk, so that the
     /// counter rises together with the expiry metric.
     fn count_renewal(&self, tls: &TlsAuthenticator) {
-        self.renewals.fetch_add(1, Relaxed);
+        self.identity.count_renewal();
         let name = &*self.node_config.name;
         let text = format!(
             "renewed the cluster certificate of {name}, now valid until {}",
@@ -393,6 +388,7 @@ impl ClusterNode {
             cluster: self.cluster_config.name.clone(),
         };
         let certificate = self
+            .identity
             .tls()
             .and_then(|tls| peer_certificate(chain, &tls.roots(), &names).ok());
         self.keyring()
@@ -501,7 +497,7 @@ impl ClusterNode {
     }
 
     pub(super) fn certificate_json(&self) -> Value {
-        let (kind, tls) = match &*self.certificate_source() {
+        let (kind, tls) = match &*self.identity.source() {
             CertificateSource::None => ("none", None),
             CertificateSource::Token(_) => ("token", None),
             CertificateSource::Cluster(tls) => ("own", Some(tls.clone())),
@@ -511,13 +507,13 @@ impl ClusterNode {
         json!({
             "by": kind,
             "not_after_s": tls.map(|tls| unix_seconds(tls.validity().not_after)),
-            "renewals": self.renewals(),
+            "renewals": self.identity.renewals(),
         })
     }
 
     /// Expiry of this node's certificate.
     pub fn certificate_ends(&self) -> Option<SystemTime> {
-        Some(self.tls()?.validity().not_after)
+        Some(self.identity.tls()?.validity().not_after)
     }
 }
 

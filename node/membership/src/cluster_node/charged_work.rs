@@ -2,14 +2,43 @@
 //! The caller may fetch the job's result through any member, which would otherwise charge for it
 //! again.
 
-use super::{ClusterNode, peer_handler::HOPS};
-use bodies::cost::background::ChargedWork;
-use bytes::Bytes;
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Delivery, PeerCall},
+};
 use cluster::peers::AskRequest;
 use futures_util::future::join_all;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-pub(super) const PAGE_PATH: &str = "/cost/charged";
+pub(super) struct ChargedJob {
+    id: u64,
+    tokens: u64,
+}
+
+impl PeerCall for ChargedJob {
+    const PATH: &'static str = "/cost/charged";
+    const DELIVERY: Delivery = Delivery::Retried;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = ();
+
+    fn query(&self) -> String {
+        format!("{}&{}", self.id, self.tokens)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let (id, tokens) = ask.query.split_once('&')?;
+        Some(Self {
+            id: id.parse().ok()?,
+            tokens: tokens.parse().ok()?,
+        })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        at.environment()?.charged_work.raise(self.id, self.tokens);
+        Ok(())
+    }
+}
 
 impl ClusterNode {
     /// Tells the other members how many tokens were charged for an LLM's background job. No request
@@ -27,20 +56,8 @@ impl ClusterNode {
                 .values()
                 .filter(|member| member.name != view.me && member.is_alive());
 
-            let ask = |name: &str| AskRequest {
-                to: name.into(),
-                path: PAGE_PATH.into(),
-                query: format!("{id}&{tokens}"),
-                hops_left: HOPS,
-            };
-
-            join_all(others.map(|member| node.ask_with_retries(ask(&member.name)))).await;
+            let job = ChargedJob { id, tokens };
+            join_all(others.map(|member| node.call(&member.name, &job))).await;
         });
     }
-}
-
-pub(super) fn page(charged: &ChargedWork, query: &str) -> Option<Bytes> {
-    let (id, tokens) = query.split_once('&')?;
-    charged.raise(id.parse().ok()?, tokens.parse().ok()?);
-    Some(Bytes::new())
 }

@@ -3,15 +3,33 @@
 
 use super::ClusterNode;
 use cluster::{
-    exclusion::RefusedNode,
+    exclusion::{Exclusions, RefusedNode},
     gossip::Membership as _,
     lock,
     log::LogLevel,
     peers::{Reason, Refusal, Side, refusal},
     replica::OldRevocation,
 };
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{
+    Mutex, MutexGuard,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 use telemetry::problems::{FoundProblems, ProblemKind};
+
+#[derive(Default)]
+pub(super) struct ExclusionWatch {
+    refusals: Mutex<Exclusions>,
+    /// Whether an operator has made this node ready although the cluster refuses it.
+    is_overridden: AtomicBool,
+    /// What has shown this node's state to be older than a peer's tombstones.
+    missed_revocation: Mutex<Option<OldRevocation>>,
+}
+
+impl ExclusionWatch {
+    pub(super) fn refusals(&self) -> MutexGuard<'_, Exclusions> {
+        lock(&self.refusals)
+    }
+}
 
 impl ClusterNode {
     pub(super) fn side(&self) -> Side {
@@ -20,7 +38,9 @@ impl ClusterNode {
             .is_some_and(|environment| environment.status.is_ready());
         let view = self.gossip.view();
         if is_ready {
-            lock(&self.exclusions).side(&view, self.is_linked.load(Relaxed))
+            self.exclusions
+                .refusals()
+                .side(&view, self.is_linked.load(Relaxed))
         } else {
             Side::default()
         }
@@ -47,7 +67,7 @@ impl ClusterNode {
 
         // A new node names no revocation, and would pass the keys on.
         let known = if environment.status.is_refused() {
-            *lock(&self.missed_revocation)
+            *lock(&self.exclusions.missed_revocation)
         } else {
             None
         };
@@ -57,7 +77,7 @@ impl ClusterNode {
             return Ok(());
         }
 
-        *lock(&self.missed_revocation) = required;
+        *lock(&self.exclusions.missed_revocation) = required;
         let me = self.node_name();
         let why = format!(
             "node {me} cannot connect to {peer}: {me} missed revocations made more than 400 days \
@@ -75,10 +95,10 @@ impl ClusterNode {
 
         let refusal = self.own_exclusion();
         if refusal.is_none() {
-            self.is_exclusion_overridden.store(false, Relaxed);
+            self.exclusions.is_overridden.store(false, Relaxed);
         }
 
-        let refusal = if self.is_exclusion_overridden.load(Relaxed) {
+        let refusal = if self.exclusions.is_overridden.load(Relaxed) {
             None
         } else {
             refusal
@@ -99,19 +119,19 @@ impl ClusterNode {
 
     /// Lets the node be ready while its current refusal lasts.
     pub fn override_exclusion(&self) {
-        self.is_exclusion_overridden.store(true, Relaxed);
+        self.exclusions.is_overridden.store(true, Relaxed);
         self.update_exclusion();
     }
 
     fn has_refusals(&self) -> bool {
-        let mut exclusions = lock(&self.exclusions);
+        let mut exclusions = self.exclusions.refusals();
         exclusions.expire(self.world.now());
         !exclusions.is_empty()
     }
 
     /// Returns why the cluster refuses this node, if it does.
     fn own_exclusion(&self) -> Option<String> {
-        if self.tls().is_some_and(|tls| tls.is_locked_out()) {
+        if self.identity.tls().is_some_and(|tls| tls.is_locked_out()) {
             return Some(
                 "the node's certificate is locked out; if this was a mistake, restart the node \
                  with a new join token or with the secret from `shoal cluster export-secret`"
@@ -120,7 +140,8 @@ impl ClusterNode {
         }
 
         let view = self.has_refusals().then(|| self.operator_view())?;
-        lock(&self.exclusions)
+        self.exclusions
+            .refusals()
             .of_this_node(&view, self.is_linked.load(Relaxed))
             .map(|refusal| refusal.message.clone())
     }
@@ -130,7 +151,7 @@ impl ClusterNode {
         if self.own_exclusion().is_some() {
             Vec::new()
         } else {
-            lock(&self.exclusions).of_others(&view)
+            self.exclusions.refusals().of_others(&view)
         }
     }
 

@@ -89,7 +89,9 @@ impl ClusterNode {
     }
 
     pub(super) fn report_expiries(&self, found: &mut FoundProblems) {
-        let Some(tls) = self.tls() else { return };
+        let Some(tls) = self.identity.tls() else {
+            return;
+        };
         let (me, region, wall) = (self.node_name(), self.region(), self.world.wall_time());
         let end = format_date(tls.validity().not_after);
         if self.expiry.lacks_signer.load(Relaxed) && !self.knows_live_signer() {

@@ -1,36 +1,35 @@
 //! Publishes the age of this node's records, which requests compare with `stale_ok`. Asks peers for
 //! the age of theirs, and stores it for the next run. `cluster::freshness` has the rule.
 
-use super::ClusterNode;
-use bytes::Bytes;
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Delivery, Json, PeerCall},
+};
+use arc_swap::ArcSwap;
 use cluster::{
-    freshness::{Freshness, Observation, PeerAnswer, RecordAge},
+    freshness::{Freshness, Observation, PeerAnswer, PublishedAge, RecordAge},
     gossip::Membership as _,
     lock,
     member::{MemberState, REMEMBERED_FOR},
     offload,
-    peers::{AskReply, AskRequest},
+    peers::AskRequest,
     replica::RecordRefusal,
 };
 use config::{AuthMethod, AuthProvider, GatewayConfig, format_duration};
 use records::ReplicatedRecords;
 use serde::{Deserialize, Serialize};
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use telemetry::problems::{FoundProblems, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-/// The path at which only peers can read the age of a node's records.
-pub(super) const PAGE_PATH: &str = "/record-age";
-
 /// How long gossip may take to bring all members to a restarted node that has a link.
 const MEMBERS_FOUND_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often a node whose records are in doubt asks a peer, and how long it waits for the answer.
+/// How often a node whose records are in doubt asks a peer.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The age is stored every quarter of `stale_ok`, within these bounds. After a crash, the records
 /// seem older by up to that interval.
@@ -38,7 +37,7 @@ const STORE_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const STORE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
-struct AgePage {
+pub(super) struct AgePage {
     age: RecordAge,
     /// The root hash of the records that have this age.
     root: u128,
@@ -46,19 +45,36 @@ struct AgePage {
     live_members: Vec<(Arc<str>, Arc<str>)>,
 }
 
-pub(super) fn page(cluster_node: &ClusterNode, records: &ReplicatedRecords) -> Option<Bytes> {
-    let view = cluster_node.gossip.view();
-    let serving = view
-        .alive()
-        .filter(|member| member.info.state == MemberState::Serving);
-    let page = AgePage {
-        age: cluster_node.record_age(),
-        root: records.root(),
-        live_members: serving
-            .map(|member| (member.name.clone(), member.info.region.clone()))
-            .collect(),
-    };
-    serde_json::to_vec(&page).ok().map(Bytes::from)
+pub(super) struct AgeQuery;
+
+impl PeerCall for AgeQuery {
+    const PATH: &'static str = "/record-age";
+    const DELIVERY: Delivery = Delivery::Direct;
+
+    type Reply = Json<AgePage>;
+
+    fn query(&self) -> String {
+        String::new()
+    }
+
+    fn parse(_: &AskRequest) -> Option<Self> {
+        Some(Self)
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let view = at.node.gossip.view();
+        let serving = view
+            .alive()
+            .filter(|member| member.info.state == MemberState::Serving);
+
+        Ok(Json(AgePage {
+            age: at.node.record_age(),
+            root: at.environment()?.records.root(),
+            live_members: serving
+                .map(|member| (member.name.clone(), member.info.region.clone()))
+                .collect(),
+        }))
+    }
 }
 
 /// Returns the providers of API keys that set `stale_ok`, each with its value.
@@ -70,11 +86,24 @@ fn keys_with_stale_ok(gateway: &GatewayConfig) -> impl Iterator<Item = (&AuthPro
         .filter_map(|provider| Some((&**provider, provider.stale_ok?)))
 }
 
+#[derive(Default)]
+pub(super) struct RecordAgeWatch {
+    freshness: Mutex<Freshness>,
+    /// What `freshness` has last said, for requests to read.
+    published: ArcSwap<PublishedAge>,
+}
+
+impl RecordAgeWatch {
+    pub(super) fn forget_inherited_losses(&self) {
+        lock(&self.freshness).forget_inherited_losses();
+    }
+}
+
 impl ClusterNode {
     /// Returns for how long the cluster has not confirmed this node's records. API keys that were
     /// revoked meanwhile may still be accepted here.
     pub fn region_silence(&self) -> Duration {
-        self.published_age.load().at(self.world.now())
+        self.record_age.published.load().at(self.world.now())
     }
 
     /// Takes the age of the records from the previous run. Call it before the node serves, once it
@@ -83,21 +112,21 @@ impl ClusterNode {
         let stored = self.store.record_age(self.world.wall_time());
         let age = match stored {
             _ if self.first_sync.is_pending() => RecordAge::default(),
-            Some(stored) if stored.is_cut_off() || self.known_at_start.0 > 0 => stored,
-            None if self.known_at_start.0 > 0 => RecordAge {
+            Some(stored) if stored.is_cut_off() || self.earlier_peers.count() > 0 => stored,
+            None if self.earlier_peers.count() > 0 => RecordAge {
                 age: Some(Duration::ZERO),
                 ..RecordAge::default()
             },
             _ => return,
         };
 
-        *lock(&self.freshness) = Freshness::starting_with(age, self.world.now());
+        *lock(&self.record_age.freshness) = Freshness::starting_with(age, self.world.now());
         self.update_freshness();
     }
 
     pub(super) fn update_freshness(&self) {
         let view = self.gossip.view();
-        let (now, started) = (self.world.now(), self.known_at_start.1);
+        let (now, started) = (self.world.now(), self.earlier_peers.loaded_at());
         let was_never_linked = self.peers.counts().linked.load(Relaxed) == 0;
         let seen = Observation {
             view: &view,
@@ -110,9 +139,9 @@ impl ClusterNode {
         };
 
         // Under the lock, so that an older result never replaces a newer one.
-        let mut freshness = lock(&self.freshness);
+        let mut freshness = lock(&self.record_age.freshness);
         let published = freshness.update(&seen, self.world.now());
-        self.published_age.store(Arc::new(published));
+        self.record_age.published.store(Arc::new(published));
     }
 
     /// Takes this node's records for current: there are no others, or an operator says so. Returns
@@ -120,14 +149,14 @@ impl ClusterNode {
     pub fn confirm_records(&self) -> bool {
         self.update_freshness();
         let was_in_doubt = self.awaits_confirmation();
-        lock(&self.freshness).confirm();
+        lock(&self.record_age.freshness).confirm();
         self.update_freshness();
         was_in_doubt
     }
 
     /// Whether the node may refuse API keys until a peer has confirmed its records.
     pub(super) fn awaits_confirmation(&self) -> bool {
-        self.has_stale_ok_for_keys() && lock(&self.freshness).is_in_doubt()
+        self.has_stale_ok_for_keys() && lock(&self.record_age.freshness).is_in_doubt()
     }
 
     /// Whether the node would not notice that it is cut off if it were restarted now.
@@ -146,7 +175,7 @@ impl ClusterNode {
     fn record_age(&self) -> RecordAge {
         // The node may have been paused since the last update.
         self.update_freshness();
-        lock(&self.freshness).record_age(self.world.now())
+        lock(&self.record_age.freshness).record_age(self.world.now())
     }
 
     /// Asks peers for the age of their records whenever that of this node's is in doubt.
@@ -154,7 +183,7 @@ impl ClusterNode {
         let mut links = self.peers.changes();
         loop {
             links.borrow_and_update();
-            if lock(&self.freshness).is_in_doubt()
+            if lock(&self.record_age.freshness).is_in_doubt()
                 && !self.first_sync.is_pending()
                 && let Some(peer) = self.random_linked_peer()
             {
@@ -174,7 +203,8 @@ impl ClusterNode {
         peer: &Arc<str>,
     ) -> Result<Option<RecordRefusal>, String> {
         let asked = self.world.now();
-        let page = self.age_page_of(peer).await?;
+        let reply = self.call(peer, &AgeQuery).await;
+        let Json(page) = reply.map_err(|error| error.to_string())?;
         if page.root != records.root()
             && let Some(refusal) = self.fetch_missing(records, peer).await?.refusal
         {
@@ -188,29 +218,10 @@ impl ClusterNode {
             live_members: &page.live_members,
         };
         let view = self.gossip.view();
-        lock(&self.freshness).take_answer(&answer, &view, asked);
+        lock(&self.record_age.freshness).take_answer(&answer, &view, asked);
         self.update_freshness();
 
         Ok(None)
-    }
-
-    async fn age_page_of(&self, peer: &Arc<str>) -> Result<AgePage, String> {
-        let ask = AskRequest {
-            to: peer.to_string(),
-            path: PAGE_PATH.into(),
-            ..AskRequest::default()
-        };
-        let within = REPLY_TIMEOUT + self.extra_answer_time;
-        let Ok(reply) = timeout(within, self.peers.ask(peer, ask)).await else {
-            return Err("the member did not respond in time".into());
-        };
-
-        match reply.map_err(|unreachable| unreachable.to_string())? {
-            AskReply {
-                status: 200, body, ..
-            } => serde_json::from_slice(&body).map_err(|error| error.to_string()),
-            AskReply { status, .. } => Err(format!("the member returned status {status}")),
-        }
     }
 
     /// Stores the age of the records regularly, and as soon as the node is cut off or no longer.
@@ -264,7 +275,7 @@ impl ClusterNode {
             return;
         };
 
-        let freshness = lock(&self.freshness);
+        let freshness = lock(&self.record_age.freshness);
         let unreached = match freshness.unreached(self.world.now()) {
             Some(from) => from.to_string(),
             None => "the other members".into(),

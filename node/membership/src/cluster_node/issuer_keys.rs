@@ -1,57 +1,57 @@
 //! Shares the signing keys of JWT issuers between cluster members, so that an issuer is asked by
 //! one node and not by all of them.
 
-use super::ClusterNode;
-use bytes::Bytes;
-use cluster::{
-    BoxFuture, World,
-    gossip::Membership as _,
-    limits::placement,
-    peers::{AskReply, AskRequest},
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Declined, Json, PeerCall},
 };
-use live::{
-    auth::{FetchedKeys, FetchingMember, serve_to_peer},
-    current_snapshot::CurrentSnapshot,
-};
+use cluster::{BoxFuture, gossip::Membership as _, limits::placement, peers::AskRequest};
+use live::auth::{FetchedKeys, FetchingMember, serve_to_peer};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
-
-/// The path at which peers ask this node for an issuer's keys. It is served to peers only.
-pub(super) const PAGE_PATH: &str = "/issuer-keys";
 
 /// How long a member may take to send an issuer's keys. It may have to fetch the keys first.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize, Deserialize)]
-struct KeysQuery {
+pub(super) struct KeysQuery {
     source: String,
     ids: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum KeysReply {
+pub(super) enum KeysReply {
     Keys { set: String, lifetime_s: u64 },
     Error(String),
 }
 
-/// Answers a peer's request for an issuer's keys. Returns `None` if this node does not know the
-/// issuer.
-pub(super) async fn page(
-    snapshot: &CurrentSnapshot,
-    world: &dyn World,
-    query: &str,
-) -> Option<Bytes> {
-    let KeysQuery { source, ids } = serde_json::from_str(query).ok()?;
-    let reply = match serve_to_peer(snapshot, world, &source, &ids).await? {
-        Ok(fetched) => KeysReply::Keys {
-            set: String::from_utf8(fetched.source).ok()?,
-            lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
-        },
-        Err(error) => KeysReply::Error(error.to_string()),
-    };
+impl PeerCall for KeysQuery {
+    const PATH: &'static str = "/issuer-keys";
+    const TIMEOUT: Option<Duration> = Some(REPLY_TIMEOUT);
 
-    serde_json::to_vec(&reply).ok().map(Bytes::from)
+    type Reply = Json<KeysReply>;
+
+    fn query(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        serde_json::from_str(&ask.query).ok()
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let snapshot = &at.environment()?.snapshot;
+        let served = serve_to_peer(snapshot, &*at.node.world, &self.source, &self.ids).await;
+
+        Ok(Json(match served.ok_or(Declined::Unknown)? {
+            Ok(fetched) => KeysReply::Keys {
+                set: String::from_utf8(fetched.source).map_err(|_| Declined::Unknown)?,
+                lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
+            },
+            Err(error) => KeysReply::Error(error.to_string()),
+        }))
+    }
 }
 
 impl ClusterNode {
@@ -79,30 +79,13 @@ impl ClusterNode {
         let fetching = self
             .chosen_member(source)
             .filter(|member| *member != self.gossip.view().me)?;
-        let query = serde_json::to_string(&KeysQuery {
-            source: source.to_string(),
+        let query = KeysQuery {
+            source: source.into(),
             ids: ids.to_vec(),
-        })
-        .ok()?;
-
-        let ask = AskRequest {
-            to: fetching.to_string(),
-            path: PAGE_PATH.into(),
-            query,
-            hops_left: super::peer_handler::HOPS,
-        };
-        let within = REPLY_TIMEOUT + self.extra_answer_time;
-        let AskReply {
-            status: 200, body, ..
-        } = tokio::time::timeout(within, self.forward_ask(None, ask))
-            .await
-            .ok()?
-            .ok()?
-        else {
-            return None;
         };
 
-        match serde_json::from_slice(&body).ok()? {
+        let Json(reply) = self.call(&fetching, &query).await.ok()?;
+        match reply {
             KeysReply::Keys { set, lifetime_s } => Some(FetchedKeys {
                 source: set.into_bytes(),
                 lifetime: Some(Duration::from_secs(lifetime_s)),

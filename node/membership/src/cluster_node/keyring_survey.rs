@@ -1,25 +1,24 @@
 //! Asks all members about their keyrings, for the commands that change them. The answers contain no
 //! secrets.
 
-use super::ClusterNode;
-use api::{NoAnswer, SilentMember};
-use bytes::Bytes;
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Declined, Json, PeerCall, escaped_json, parse_escaped_json},
+};
+use api::SilentMember;
 use cluster::{
     keyring::{KeyId, KeyPurpose, Keyring, KeyringError, SecretKey},
     lock,
     member::{Member, MemberLiveness},
     offload,
+    peers::AskRequest,
     store::{NodeRole, RegionAuthority},
 };
-use config::percent;
 use futures_util::future::join_all;
 use records::{RecordWriteError, ReplicatedRecords};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::{fmt, sync::Arc, time::Duration};
 use strum::VariantArray;
-
-pub(super) const PAGE_PATH: &str = "/keyring-state";
 
 const ASKED_AT_ONCE: usize = 32;
 
@@ -50,6 +49,25 @@ pub(super) struct MemberKeyring {
     pub(super) remembered: Vec<NodeRole>,
 }
 
+impl PeerCall for Question {
+    const PATH: &'static str = "/keyring-state";
+
+    type Reply = Json<MemberKeyring>;
+
+    fn query(&self) -> String {
+        escaped_json(self)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        parse_escaped_json(ask)
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let state = at.node.answer_survey(&self).await;
+        state.map(Json).ok_or(Declined::Unknown)
+    }
+}
+
 pub(super) struct Survey {
     /// This node's keyring when the members were asked.
     pub(super) keyring: Keyring,
@@ -73,19 +91,6 @@ pub enum KeyringRefusal {
 }
 
 impl ClusterNode {
-    pub(super) async fn survey_page(&self, question: &str) -> Option<Bytes> {
-        Some(
-            json!(
-                self.answer_survey(
-                    &serde_json::from_slice(&percent::decode(question.as_bytes())).ok()?
-                )
-                .await?
-            )
-            .to_string()
-            .into(),
-        )
-    }
-
     async fn answer_survey(&self, question: &Question) -> Option<MemberKeyring> {
         let (keyring, peppers) = (self.keyring()?, question.peppers.clone());
         let needs_peppers = !peppers.is_empty()
@@ -152,22 +157,14 @@ impl ClusterNode {
             missing,
         };
 
-        let question = percent::encode(&json!(question).to_string());
         for some in alive.chunks(ASKED_AT_ONCE) {
-            for answer in join_all(
-                some.iter()
-                    .map(|member| self.ask_member(member.name.clone(), PAGE_PATH, &question)),
-            )
-            .await
-            {
-                match answer.page.and_then(|page| {
-                    MemberKeyring::deserialize(page)
-                        .map_err(|error| NoAnswer::Other(error.to_string()))
-                }) {
-                    Ok(state) => survey.answers.push((answer.member, state)),
-                    Err(why) => survey.missing.push(SilentMember {
-                        name: answer.member.to_string(),
-                        why,
+            let calls = some.iter().map(|member| self.call(&member.name, question));
+            for (member, reply) in some.iter().zip(join_all(calls).await) {
+                match reply {
+                    Ok(Json(state)) => survey.answers.push((member.name.clone(), state)),
+                    Err(error) => survey.missing.push(SilentMember {
+                        name: member.name.to_string(),
+                        why: error.into(),
                     }),
                 }
             }

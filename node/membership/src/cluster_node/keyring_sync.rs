@@ -4,14 +4,19 @@
 //! out. They need a certificate and no link, so a node that has missed a rotation gets the new keys
 //! too.
 
-use super::{ClusterNode, keyring_use::TICK};
+use super::{
+    ClusterNode,
+    keyring_use::TICK,
+    peer_call::{
+        Answer, CallError, Callee, Declined, Delivery, Json, PeerCall, read_reply, request,
+    },
+};
 use crate::tls::authority_id;
-use bytes::Bytes;
 use cluster::{
     gossip::Membership as _,
     keyring::Keyring,
     lock,
-    peers::{AskReply, AskRequest, PeerCallError, Reason},
+    peers::{AskRequest, Reason},
     store::NodeRole,
 };
 use futures_util::future::join_all;
@@ -21,21 +26,42 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
+    time::Duration,
 };
-
-pub(super) const PAGE_PATH: &str = "/keyring";
 
 /// Above this number, the roles of nodes that are no members are forgotten.
 const ROLES_KEPT: usize = 256;
 
 #[derive(Serialize, Deserialize)]
-struct KeyringMessage {
+pub(super) struct KeyringMessage {
     /// An external CA may also sign for another cluster.
     cluster: Arc<str>,
     history: u64,
     role: NodeRole,
     /// Only once the other node is known to have another history.
     keyring: Option<serde_json::Value>,
+}
+
+impl PeerCall for KeyringMessage {
+    const PATH: &'static str = "/keyring";
+    const DELIVERY: Delivery = Delivery::Unaddressed;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = Json<Self>;
+
+    fn query(&self) -> String {
+        json!(self).to_string()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        serde_json::from_str(&ask.query).ok()
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let theirs = at.node.take_keyring_message(at.from, self);
+        let ours = theirs.and_then(|theirs| at.node.keyring_message(Some(theirs)));
+        ours.map(Json).ok_or(Declined::Unknown)
+    }
 }
 
 enum Partner {
@@ -53,7 +79,7 @@ impl ClusterNode {
             .map(|authority| (authority.region.clone(), authority_id(authority)))
             .collect();
         Some(NodeRole {
-            certificate: self.tls()?.certificate(),
+            certificate: self.identity.tls()?.certificate(),
             signs,
             signed: BTreeMap::new(),
         })
@@ -131,13 +157,8 @@ impl ClusterNode {
         let mut theirs = None;
         let mut has_differed = false;
         for _ in 0..2 {
-            let ask = AskRequest {
-                path: PAGE_PATH.into(),
-                query: self.keyring_message(theirs)?,
-                ..AskRequest::default()
-            };
-            let (name, reply) = self.ask_partner(partner, ask).await.ok()?;
-            let message: KeyringMessage = serde_json::from_slice(&reply.body).ok()?;
+            let ours = self.keyring_message(theirs)?;
+            let (name, Json(message)) = self.call_partner(partner, &ours).await.ok()?;
             has_differed |= message.keyring.is_some();
             theirs = Some(self.take_keyring_message(&name, message)?);
             if theirs == Some(self.keyring()?.history_digest()) {
@@ -148,23 +169,27 @@ impl ClusterNode {
         None
     }
 
-    async fn ask_partner(
+    async fn call_partner(
         &self,
         partner: &Partner,
-        ask: AskRequest,
-    ) -> Result<(Arc<str>, AskReply), PeerCallError> {
+        message: &KeyringMessage,
+    ) -> Result<(Arc<str>, Json<KeyringMessage>), CallError> {
         match partner {
-            Partner::Linked(name, _) => Ok((name.clone(), self.peers.ask(name, ask).await?)),
-            Partner::At(address) => self.peers.ask_at(*address, ask).await,
+            Partner::Linked(name, _) => Ok((name.clone(), self.call(name, message).await?)),
+            Partner::At(address) => {
+                let ask = request(
+                    "",
+                    message.path(),
+                    message.query(),
+                    KeyringMessage::DELIVERY,
+                );
+                let (name, reply) = self.peers.ask_at(*address, ask).await?;
+                Ok((name, read_reply(reply)?))
+            }
         }
     }
 
-    pub(super) fn answer_keyring_message(&self, from: &str, message: &str) -> Option<Bytes> {
-        let theirs = self.take_keyring_message(from, serde_json::from_str(message).ok()?)?;
-        self.keyring_message(Some(theirs)).map(Bytes::from)
-    }
-
-    fn keyring_message(&self, their_history: Option<u64>) -> Option<String> {
+    fn keyring_message(&self, their_history: Option<u64>) -> Option<KeyringMessage> {
         let ours = self.keyring()?;
         let history = ours.history_digest();
         let differs = their_history.is_some_and(|theirs| theirs != history);
@@ -174,21 +199,18 @@ impl ClusterNode {
             None
         };
 
-        Some(
-            json!(KeyringMessage {
-                cluster: self.cluster_config.name.clone(),
-                history,
-                role: self.own_role()?,
-                keyring
-            })
-            .to_string(),
-        )
+        Some(KeyringMessage {
+            cluster: self.cluster_config.name.clone(),
+            history,
+            role: self.own_role()?,
+            keyring,
+        })
     }
 
     /// Returns the sender's history.
     fn take_keyring_message(&self, from: &str, message: KeyringMessage) -> Option<u64> {
         // Without certificates, no node is believed.
-        self.tls()?;
+        self.identity.tls()?;
         if message.cluster != self.cluster_config.name {
             return None;
         }

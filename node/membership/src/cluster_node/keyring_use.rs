@@ -3,8 +3,10 @@
 
 use super::{CertificateSource, ClusterNode, local_node};
 use crate::tls::valid_authorities;
+use arc_swap::ArcSwap;
 use cache::key::CacheSecret;
 use cluster::{
+    FileStamp,
     keyring::{KeyId, KeyPurpose, Keyring},
     lock,
     log::LogLevel,
@@ -30,6 +32,10 @@ const REMOVED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct KeyringState {
     in_use: Mutex<Option<Keyring>>,
+    /// The keyring's keys for signing messages in brokers.
+    signing_keys: ArcSwap<SigningKeys>,
+    /// The metadata of the node's state file when it was last read, to detect changes by others.
+    file_stamp: Mutex<Option<FileStamp>>,
     /// What other nodes have last said of themselves.
     pub(super) roles: Mutex<BTreeMap<Arc<str>, NodeRole>>,
     pub(super) unsent: Notify,
@@ -39,8 +45,11 @@ pub(super) struct KeyringState {
 
 impl KeyringState {
     pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>) -> Self {
+        let signing_keys = keyring.as_ref().map(SigningKeys::of_cluster);
         Self {
             in_use: Mutex::new(keyring),
+            signing_keys: ArcSwap::from_pointee(signing_keys.unwrap_or_default()),
+            file_stamp: Mutex::default(),
             roles: Mutex::new(roles),
             unsent: Notify::new(),
             unstored: Notify::new(),
@@ -52,6 +61,10 @@ impl KeyringState {
 impl ClusterNode {
     pub(super) fn keyring(&self) -> Option<Keyring> {
         lock(&self.secrets.in_use).clone()
+    }
+
+    pub fn signing_keys(&self) -> Arc<SigningKeys> {
+        self.secrets.signing_keys.load_full()
     }
 
     /// Returns the CAs with which this node may sign.
@@ -73,7 +86,7 @@ impl ClusterNode {
         &self,
         change: impl FnOnce(Option<&Keyring>) -> Option<Keyring>,
     ) -> bool {
-        let tls = self.tls();
+        let tls = self.identity.tls();
         let mut in_use = lock(&self.secrets.in_use);
         let Some(keyring) = change(in_use.as_ref()).filter(|next| in_use.as_ref() != Some(next))
         else {
@@ -97,7 +110,8 @@ impl ClusterNode {
         self.cache
             .secret
             .store(Arc::new(CacheSecret::of_cluster(&keyring)));
-        self.signing_keys
+        self.secrets
+            .signing_keys
             .store(Arc::new(SigningKeys::of_cluster(&keyring)));
 
         let me = local_node(
@@ -146,7 +160,7 @@ impl ClusterNode {
 
     /// Uses a keyring that an operator has changed in this node's store while it runs.
     pub(super) async fn reload_keyring(&self) {
-        if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
+        if !matches!(&*self.identity.source(), CertificateSource::Cluster(_)) {
             return;
         }
         let Some(directory) = self.node_config.state_dir.clone() else {
@@ -155,7 +169,7 @@ impl ClusterNode {
 
         let store = self.store.clone();
         let disk = self.world.disk();
-        let stamped = *self.file_stamp();
+        let stamped = *lock(&self.secrets.file_stamp);
         let looked = offload(&*self.world, move || {
             let stamp = disk.stamp(&directory.join(NODE_FILE)).ok();
 
@@ -172,12 +186,12 @@ impl ClusterNode {
         });
 
         let looked = looked.await;
-        *self.file_stamp() = looked;
+        *lock(&self.secrets.file_stamp) = looked;
         self.replace_keyring(|ours| Some(self.store.keyring()?.merged(ours?)));
     }
 
     pub(super) async fn maintain_keyring(&self) -> ! {
-        if matches!(*self.certificate_source(), CertificateSource::None) {
+        if matches!(*self.identity.source(), CertificateSource::None) {
             std::future::pending::<!>().await
         }
 

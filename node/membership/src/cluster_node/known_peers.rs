@@ -6,7 +6,6 @@ use super::{
 };
 use cluster::{
     gossip::Membership,
-    lock,
     log::LogLevel,
     member::{ClusterView, Member},
     offload,
@@ -68,7 +67,7 @@ impl ClusterNode {
     /// Stops trying the addresses of members that have left or are forgotten, and deletes the
     /// forgotten ones from the stored peers.
     async fn forget_departed_peers(&self, view: &Arc<ClusterView>, now: Instant) {
-        let forgotten = lock(&self.departed).update(view, now);
+        let forgotten = self.earlier_peers.departed().update(view, now);
         if !forgotten.is_empty() {
             let store = self.store.clone();
 

@@ -3,7 +3,7 @@
 
 use super::ClusterNode;
 use actors::limiter::{
-    ClusterHandle, DecidedBy, HOPS_MAX, LimitCheck, REPLY_WANTED, RemoteVerdict,
+    ClusterHandle, DecidedBy, HOPS_MAX, LimitCheck, REPLY_WANTED, RemoteDecisions, RemoteVerdict,
 };
 use cluster::{
     backoff::Backoff,
@@ -20,7 +20,7 @@ use cluster::{
 use config::StrictMode;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -38,10 +38,25 @@ const CONFIRM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// For each member, the peers through which a rate limit message for it can be sent, best first.
 /// They are computed when needed, for one version of the membership.
 #[derive(Default)]
-pub(super) struct MessageRoutes {
+struct MessageRoutes {
     view: u64,
     since: Option<Instant>,
     next: BTreeMap<Arc<str>, Vec<Arc<str>>>,
+}
+
+pub(super) struct LimitExchange {
+    /// The cached next hops by which messages reach members of other regions.
+    routes: Mutex<MessageRoutes>,
+    remote_decisions: RemoteDecisions,
+}
+
+impl LimitExchange {
+    pub(super) fn new(node: &config::NodeConfig) -> Self {
+        Self {
+            routes: Mutex::default(),
+            remote_decisions: RemoteDecisions::new(node.name.clone(), node.region.clone()),
+        }
+    }
 }
 
 impl ClusterHandle for ClusterNode {
@@ -54,11 +69,11 @@ impl ClusterHandle for ClusterNode {
     }
 
     fn remembered_nodes(&self) -> (usize, Instant) {
-        self.known_at_start
+        (self.earlier_peers.count(), self.earlier_peers.loaded_at())
     }
 
     fn missed_nodes(&self) -> MissedNodes {
-        if self.known_at_start.0 == 0 {
+        if self.earlier_peers.count() == 0 {
             MissedNodes::default()
         } else {
             self.missed_members()
@@ -128,9 +143,12 @@ impl ClusterNode {
         };
 
         let mut message = message;
-        let replies =
-            self.remote_decisions
-                .receive(&self.limiter, &sender, &mut message, self.world.now());
+        let replies = self.limit_exchange.remote_decisions.receive(
+            &self.limiter,
+            &sender,
+            &mut message,
+            self.world.now(),
+        );
         if !replies.is_empty() {
             self.send_limit_message(
                 &sender,
@@ -165,7 +183,7 @@ impl ClusterNode {
 
         // The caller may have disconnected, and the request with it.
         let then = move |reply| _ = sender.send(reply);
-        let (name, in_other_region, item) = match self.remote_decisions.ask(
+        let (name, in_other_region, item) = match self.limit_exchange.remote_decisions.ask(
             &self.gossip.view(),
             limit_key,
             request,
@@ -184,7 +202,9 @@ impl ClusterNode {
 
         let message = self.limit_message(&name, in_other_region, vec![item]);
         if !self.send_limit_message(&name, message) {
-            self.remote_decisions.give_up(&item, self.world.now());
+            self.limit_exchange
+                .remote_decisions
+                .give_up(&item, self.world.now());
             return RemoteDecisionResult::NoReply;
         }
 
@@ -200,7 +220,9 @@ impl ClusterNode {
             }),
             Some(Ok(_)) => RemoteDecisionResult::OwnedHere,
             _ => {
-                self.remote_decisions.give_up(&item, self.world.now());
+                self.limit_exchange
+                    .remote_decisions
+                    .give_up(&item, self.world.now());
                 RemoteDecisionResult::Late
             }
         }
@@ -366,7 +388,7 @@ impl ClusterNode {
             return Vec::new();
         }
 
-        let mut routes = lock(&self.message_routes);
+        let mut routes = lock(&self.limit_exchange.routes);
         if routes.view != view.version
             || routes
                 .since

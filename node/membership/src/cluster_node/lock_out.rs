@@ -25,7 +25,7 @@ impl ClusterNode {
     ) -> Result<LockOutReport, KeyringRefusal> {
         let name = &*request.name;
         let unfit = |why: String| Err(KeyringRefusal::Unfit(why));
-        let tls = self.tls().ok_or(KeyringRefusal::NoCertificate)?;
+        let tls = self.identity.tls().ok_or(KeyringRefusal::NoCertificate)?;
         self.require_membership()?;
         if **self.node_name() == *name {
             return unfit(format!(

@@ -127,7 +127,7 @@ impl ClusterNode {
 
         metrics
             .counter(&CLUSTER_CERT_RENEWALS, &[])
-            .raise_to(self.renewals());
+            .raise_to(self.identity.renewals());
         metrics
             .gauge(&CLUSTER_MEMORY_TROUBLE, &[])
             .set(if self.store.trouble().is_some() {

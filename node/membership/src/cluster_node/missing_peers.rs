@@ -8,7 +8,6 @@ use super::{
 use cluster::{
     gossip::Membership,
     limits::MissedNodes,
-    lock,
     log::LogLevel,
     member::{ClusterView, ForgetScope},
     offload,
@@ -38,7 +37,7 @@ impl ClusterNode {
     /// Counts the peers in this region, and the whole regions, that this node knows from an earlier
     /// run and has not found since its start. This is cheap once none is missing.
     pub(super) fn missed_members(&self) -> MissedNodes {
-        let remembered = lock(&self.remembered);
+        let remembered = self.earlier_peers.remembered();
         if remembered.missing().next().is_none() {
             return MissedNodes::default();
         }
@@ -64,7 +63,7 @@ impl ClusterNode {
     }
 
     fn remembered_peers(&self, view: &ClusterView) -> MutexGuard<'_, RememberedPeers> {
-        let mut remembered = lock(&self.remembered);
+        let mut remembered = self.earlier_peers.remembered();
         remembered.update(view, self.world.now());
         remembered.retain(|peer| {
             !self
@@ -133,7 +132,7 @@ impl ClusterNode {
                 continue;
             }
 
-            if !has_logged && self.world.now() >= self.known_at_start.1 + LOGGED_AFTER {
+            if !has_logged && self.world.now() >= self.earlier_peers.loaded_at() + LOGGED_AFTER {
                 has_logged = true;
                 let names = missing.join(", ");
                 let line =

@@ -2,20 +2,32 @@
 //! gossip over the links.
 
 use super::{
-    ClusterNode, document_api, drain_requests, freshness, issuer_keys, keyring_survey,
-    keyring_sync, log_orders, purge_messages, queue_commands, quota_fetch, rate_handover,
-    record_search, record_sync, session_refreshes, suspect_endpoints, ticket_sync, usage_peers,
+    ClusterNode,
+    charged_work::ChargedJob,
+    document_api::DocumentCall,
+    freshness::AgeQuery,
+    issuer_keys::KeysQuery,
+    keyring_survey::Question,
+    keyring_sync::KeyringMessage,
+    log_orders::LogLevelOrder,
+    peer_call::{self, Callee, Declined, HOPS, unreachable_reply},
+    purge_messages::PurgeConfirmation,
+    quota_fetch::QuotaQuery,
+    rate_handover::{RateOffer, RateQuery},
+    record_search::StateQuery,
+    record_sync::{RecordConfirmation, RecordQuery},
+    suspect_endpoints::SuspectReport,
+    ticket_sync::TicketKeyOffer,
+    usage_peers::UsageQuery,
 };
 use crate::{
     enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
-    member_api::MemberApiReply,
+    member_api::MemberDrainRequest,
 };
-use api::NoAnswer;
 use bytes::Bytes;
 use cluster::{
     BoxFuture,
     gossip::{self, GossipDestination, GossipSender, GossipTransport, Membership},
-    lock,
     log::LogLevel,
     offload,
     peer_authenticator::PeerIdentity,
@@ -24,19 +36,15 @@ use cluster::{
         LinkRefusal, PeerCallError, PeerHandler, PeerInfo, Reason, Refusal, Ring, Side, refusal,
     },
     replica::OldRevocation,
-    topology::next_hops,
 };
+use live::auth::RefreshRequest;
+use queues::QueueCommand;
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 use telemetry::request_id::RequestId;
-
-/// The limit on hops of a request for another member. The longest way leads through the
-/// representatives (members that connect regions) of this region, of one in between and of the
-/// member's region, and then to the member.
-pub(super) const HOPS: u32 = 4;
 
 /// Most members that are asked whether they can sign a certificate.
 const SIGNERS_ASKED_MAX: usize = 8;
@@ -77,7 +85,7 @@ impl PeerHandler for ClusterPeerHandler {
     fn on_link_up(&self, peer: &PeerInfo) {
         if let Some(cluster_node) = self.0.upgrade() {
             cluster_node.update_linked_peers();
-            lock(&cluster_node.exclusions).linked(&peer.node);
+            cluster_node.exclusions.refusals().linked(&peer.node);
             cluster_node.send_root(&peer.node);
             cluster_node.tell_purge_positions([&*peer.node]);
             cluster_node
@@ -128,16 +136,19 @@ impl PeerHandler for ClusterPeerHandler {
         let Some(cluster_node) = self.0.upgrade() else {
             return;
         };
-        lock(&cluster_node.exclusions).refused(
+        cluster_node.exclusions.refusals().refused(
             refused,
             cluster_node.node_name(),
             cluster_node.world.now(),
         );
 
         if refused.reason == Reason::Secrets
-            || cluster_node.tls().is_some_and(|tls| tls.is_locked_out())
+            || cluster_node
+                .identity
+                .tls()
+                .is_some_and(|tls| tls.is_locked_out())
         {
-            cluster_node.keyring_mismatch.notify_one();
+            cluster_node.identity.keyring_mismatch.notify_one();
         }
 
         let name = refused
@@ -183,11 +194,8 @@ impl PeerHandler for ClusterPeerHandler {
         let from = from.node.clone();
         Box::pin(async move {
             match cluster_node {
-                Some(cluster_node) => cluster_node.member_page(&from, ask).await,
-                None => to_peer_reply(MemberApiReply::Unreachable {
-                    why: "node is shutting down".into(),
-                    gone: None,
-                }),
+                Some(cluster_node) => cluster_node.receive_request(&from, ask).await,
+                None => Declined::Stopping.into(),
             }
         })
     }
@@ -292,171 +300,41 @@ impl ClusterNode {
             .collect()
     }
 
-    /// Answers a peer's request for an API path if it is addressed to this node, and otherwise
-    /// forwards it towards the addressed member.
-    async fn member_page(self: &Arc<Self>, from: &str, ask: AskRequest) -> AskReply {
-        if ask.to.is_empty() && ask.path == keyring_sync::PAGE_PATH {
-            return reply_with(self.answer_keyring_message(from, &ask.query));
+    /// Answers a peer's request if it is for this node, and otherwise forwards it towards its member.
+    async fn receive_request(&self, from: &str, ask: AskRequest) -> AskReply {
+        let is_addressed_here = *ask.to == *self.node_config.name;
+        if is_addressed_here && self.environment().is_none() {
+            return Declined::Starting.into();
         }
-        if ask.to.is_empty() && ask.path == ticket_sync::PAGE_PATH {
-            return reply_with(self.take_ticket_keys(from, &ask.query));
+        if (is_addressed_here || ask.to.is_empty())
+            && let Some(reply) = answer_call(Callee { node: self, from }, &ask).await
+        {
+            return reply;
         }
-        if *ask.to == *self.node_config.name {
-            return self.own_page(ask).await;
+        if is_addressed_here {
+            return self.answer_admin_request(ask).await;
         }
 
         let Some(hops_left) = ask.hops_left.min(HOPS).checked_sub(1) else {
-            return to_peer_reply(MemberApiReply::Unreachable {
-                why: "no route to the member".into(),
-                gone: None,
-            });
+            return unreachable_reply("no route to the member");
         };
 
-        match self
-            .forward_ask(
-                Some(from),
-                AskRequest {
-                    hops_left,
-                    ..ask.clone()
-                },
-            )
-            .await
-        {
-            Ok(reply) => reply,
-            Err(unreachable) => to_peer_reply(self.unreachable_reply(&ask.to, &unreachable)),
-        }
+        let member = ask.to.clone();
+        let relayed = self
+            .relay(Some(from), AskRequest { hops_left, ..ask })
+            .await;
+        relayed.unwrap_or_else(|why| match self.gone_for(&member) {
+            Some(gone) => unreachable_reply(&format!("{why}; last seen {}s ago", gone.as_secs())),
+            None => unreachable_reply(&why.to_string()),
+        })
     }
 
-    /// Sends an API request towards a cluster member, over the nearest peer first, until one
-    /// responds.
-    pub(super) async fn forward_ask(
-        &self,
-        from: Option<&str>,
-        ask: AskRequest,
-    ) -> Result<AskReply, PeerCallError> {
-        let view = self.gossip.view();
-        let mut last = PeerCallError::Unknown;
-        for next in next_hops(&view, &self.linked_peers(), &ask.to)
-            .into_iter()
-            .filter(|next| from != Some(&**next))
-        {
-            match self.peers.ask(&next, ask.clone()).await {
-                // A node on the route has no route itself. Another one may have.
-                Ok(reply)
-                    if reply.status == u32::from(http::StatusCode::GATEWAY_TIMEOUT.as_u16())
-                        && *next != *ask.to =>
-                {
-                    last = PeerCallError::Failed(format!(
-                        "the member is unreachable, including via relay node {next}"
-                    ));
-                }
-                Ok(reply) => return Ok(reply),
-                Err(unreachable) => last = unreachable,
-            }
-        }
-
-        Err(last)
-    }
-
-    async fn own_page(self: &Arc<Self>, ask: AskRequest) -> AskReply {
-        let unreachable = |why: &str| {
-            to_peer_reply(MemberApiReply::Unreachable {
-                why: why.into(),
-                gone: None,
-            })
-        };
-
-        let Some(environment) = self.environment() else {
-            return unreachable("node is starting");
-        };
-
-        if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
-            return reply_with(
-                record_sync::page(&environment.records, &*self.world, page, &ask.query).await,
-            );
-        }
-
-        if let Some(page) = ask.path.strip_prefix(document_api::PAGE_PREFIX) {
-            let Some(pages) = environment.document_api.upgrade() else {
-                return unreachable("node is shutting down");
-            };
-            return reply_with(pages.page(page.into(), ask.query).await);
-        }
-
-        if ask.path == record_sync::CONFIRMATION_PATH {
-            return reply_with(
-                self.confirmation_page(&environment.records, &ask.query)
-                    .await,
-            );
-        }
-
-        if ask.path == keyring_survey::PAGE_PATH {
-            return reply_with(self.survey_page(&ask.query).await);
-        }
-        if ask.path == record_search::PAGE_PATH {
-            return reply_with(record_search::page(self));
-        }
-        if ask.path == freshness::PAGE_PATH {
-            return reply_with(freshness::page(self, &environment.records));
-        }
-
-        if ask.path == issuer_keys::PAGE_PATH {
-            return reply_with(
-                issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await,
-            );
-        }
-
-        if ask.path == session_refreshes::PAGE_PATH {
-            return reply_with(session_refreshes::page(environment, &ask.query).await);
-        }
-        if ask.path == purge_messages::PAGE_PATH {
-            return reply_with(Some(self.purge_page(&ask.query).await));
-        }
-
-        if ask.path == super::charged_work::PAGE_PATH {
-            return reply_with(super::charged_work::page(
-                &environment.charged_work,
-                &ask.query,
-            ));
-        }
-
-        if ask.path == queue_commands::PAGE_PATH {
-            return reply_with(queue_commands::page(&environment.queue_commands, &ask.query).await);
-        }
-
-        if ask.path == drain_requests::PAGE_PATH {
-            return reply_with(
-                drain_requests::page(&environment.drain_requests, &*self.world, &ask.query).await,
-            );
-        }
-
-        if ask.path == log_orders::PAGE_PATH {
-            return reply_with(log_orders::page(self.world.log(), &ask.query));
-        }
-
-        if ask.path == suspect_endpoints::PAGE_PATH {
-            return reply_with(suspect_endpoints::page(environment, &ask.query));
-        }
-
-        if ask.path == usage_peers::PAGE_PATH {
-            let Some(usage) = environment.usage.upgrade() else {
-                return unreachable("node is shutting down");
-            };
-            return reply_with(usage.answer(&ask.query).await);
-        }
-
-        if ask.path == quota_fetch::PAGE_PATH {
-            return reply_with(quota_fetch::page(self, &ask.query).await);
-        }
-        if ask.path == rate_handover::PAGE_PATH {
-            return reply_with(rate_handover::page(self, &ask.query).await);
-        }
-        if ask.path == rate_handover::OFFER_PATH {
-            return reply_with(self.accept_rate_offer(&ask.query).await);
-        }
-
-        let Some(pages) = environment.admin_api.upgrade() else {
-            return unreachable("node is shutting down");
+    async fn answer_admin_request(&self, ask: AskRequest) -> AskReply {
+        let Some(pages) = self
+            .environment()
+            .and_then(|environment| environment.admin_api.upgrade())
+        else {
+            return Declined::Stopping.into();
         };
 
         let request_id = RequestId::new(
@@ -588,68 +466,44 @@ impl ClusterNode {
         Err(last)
     }
 
-    /// Builds the reply for a member that did not respond.
-    pub(super) fn unreachable_reply(&self, name: &str, why: &PeerCallError) -> MemberApiReply {
-        let view = self.operator_view();
-        let gone = match view.members.get(name).map(|member| member.liveness) {
-            Some(cluster::member::MemberLiveness::Gone { since }) => {
-                Some(self.world.now().saturating_duration_since(since))
+    /// Returns for how long a member has been unreachable, if the cluster lists it as gone.
+    pub(super) fn gone_for(&self, name: &str) -> Option<std::time::Duration> {
+        let since = self.operator_view().members.get(name)?.gone_since()?;
+        Some(self.world.now().saturating_duration_since(since))
+    }
+}
+
+/// Returns `None` if the request is none of the calls between members.
+async fn answer_call(at: Callee<'_>, ask: &AskRequest) -> Option<AskReply> {
+    macro_rules! try_each {
+        ($($call:ty,)*) => {$(
+            if peer_call::is_call::<$call>(ask) {
+                return Some(peer_call::answer::<$call>(at, ask).await);
             }
-            _ => None,
-        };
-
-        MemberApiReply::Unreachable {
-            why: why.to_string(),
-            gone,
-        }
+        )*};
     }
-}
 
-/// Returns the body of a member's successful reply, or else why it has not answered.
-pub(super) fn reply_body(reply: Result<AskReply, PeerCallError>) -> Result<Bytes, NoAnswer> {
-    let reply = reply.map_err(|error| error.to_string())?;
-    match reply.status {
-        200 => Ok(reply.body),
-        404 => Err(NoAnswer::OlderRelease),
-        _ => Err(String::from_utf8_lossy(&reply.body).trim_end().into()),
-    }
-}
-
-/// Builds the reply to a peer's internal API request from its response body. `None` becomes a 404.
-fn reply_with(page: Option<Bytes>) -> AskReply {
-    match page {
-        Some(body) => AskReply {
-            status: http::StatusCode::OK.as_u16().into(),
-            content_type: String::new(),
-            body,
-        },
-        None => AskReply {
-            status: http::StatusCode::NOT_FOUND.as_u16().into(),
-            ..AskReply::default()
-        },
-    }
-}
-
-fn to_peer_reply(reply: MemberApiReply) -> AskReply {
-    match reply {
-        MemberApiReply::Page {
-            status,
-            content_type,
-            body,
-        } => AskReply {
-            status: status.into(),
-            content_type,
-            body,
-        },
-        MemberApiReply::Unreachable { why, gone } => {
-            let gone = gone
-                .map(|gone| format!("; last seen {}s ago", gone.as_secs()))
-                .unwrap_or_default();
-            AskReply {
-                status: http::StatusCode::GATEWAY_TIMEOUT.as_u16().into(),
-                content_type: "text/plain; charset=utf-8".into(),
-                body: format!("{why}{gone}\n").into(),
-            }
-        }
-    }
+    try_each!(
+        AgeQuery,
+        ChargedJob,
+        DocumentCall,
+        KeyringMessage,
+        KeysQuery,
+        LogLevelOrder,
+        MemberDrainRequest,
+        PurgeConfirmation,
+        Question,
+        QueueCommand,
+        QuotaQuery,
+        RateOffer,
+        RateQuery,
+        RecordConfirmation,
+        RecordQuery,
+        RefreshRequest,
+        StateQuery,
+        SuspectReport,
+        TicketKeyOffer,
+        UsageQuery,
+    );
+    None
 }

@@ -1,7 +1,10 @@
 //! Sends and receives cache purges, and asks members to confirm that they have applied a purge.
 //! `cluster::purges` has the logic.
 
-use super::{ClusterNode, peer_handler::HOPS};
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Delivery, PeerCall},
+};
 use bytes::Bytes;
 use cluster::{
     lock,
@@ -9,10 +12,14 @@ use cluster::{
     peers::{AskRequest, Frame, PeerInfo},
     purges::{OtherCaches, PurgeMessage, PurgePosition},
 };
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::time::{sleep, timeout};
-
-pub(super) const PAGE_PATH: &str = "/purges/reached";
 
 /// The minimum time between two pushes of cache purges to peers. Purges are batched meanwhile.
 const PUSH_INTERVAL: Duration = Duration::from_millis(10);
@@ -23,6 +30,47 @@ const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member waits for a purge before it says that it lacks it. A lost frame is sent again
 /// within this time.
 const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
+
+/// Asks whether a member has applied all purges before a position. An empty reply says that it has,
+/// and any other is the reason.
+pub(super) struct PurgeConfirmation(PurgePosition);
+
+impl PeerCall for PurgeConfirmation {
+    const PATH: &'static str = "/purges/reached";
+    const DELIVERY: Delivery = Delivery::Retried;
+    const TIMEOUT: Option<Duration> = Some(CONFIRM_WAIT.saturating_add(Duration::from_millis(500)));
+
+    type Reply = Bytes;
+
+    fn query(&self) -> String {
+        format!("{}&{}", self.0.log, self.0.next)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let (log, next) = ask.query.split_once('&')?;
+        Some(Self(PurgePosition {
+            log: log.parse().ok()?,
+            next: next.parse().ok()?,
+        }))
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        Ok(
+            match timeout(CONFIRM_WAIT, at.node.cache.reach(self.0)).await {
+                Ok(_) => Bytes::new(),
+                Err(_) => Bytes::from_static(b"the purge has not reached the member yet"),
+            },
+        )
+    }
+}
+
+/// What this node knows of the caches of others.
+#[derive(Default)]
+pub(super) struct PeerCaches {
+    /// Whether any peer has ever sent a message about purges.
+    is_any_known: AtomicBool,
+    digests: Mutex<OtherCaches>,
+}
 
 impl ClusterNode {
     pub(super) async fn spread_purges(&self) -> ! {
@@ -38,7 +86,9 @@ impl ClusterNode {
             // Peers hear of a new cache at once: their writes have to purge it.
             let caches = self.known_caches();
             if self.world.now() >= tell_at || caches != told {
-                self.has_purging_peers.fetch_or(!caches.is_empty(), Relaxed);
+                self.peer_caches
+                    .is_any_known
+                    .fetch_or(!caches.is_empty(), Relaxed);
                 self.tell_purge_positions(self.linked_peers().iter().map(|peer| &**peer));
                 (tell_at, told) = (self.world.now() + POSITIONS_INTERVAL, caches);
             }
@@ -59,7 +109,7 @@ impl ClusterNode {
     /// Returns the digests of the cached routes of this node and of other nodes, as pairs of hop
     /// count and digest, for sending to peers.
     fn known_caches(&self) -> Vec<(u64, u64)> {
-        let mut others = lock(&self.other_caches);
+        let mut others = lock(&self.peer_caches.digests);
         others.forget_silent(self.world.now());
         self.cache.other_caches.store(others.summary(), Relaxed);
         others.told(
@@ -101,7 +151,7 @@ impl ClusterNode {
     /// Sends peers this node's positions in the purge logs. A cluster without a cache sends
     /// nothing. A node without one still passes on the purges of others.
     pub(super) fn tell_purge_positions<'a>(&self, peers: impl IntoIterator<Item = &'a str>) {
-        let is_concerned = self.has_purging_peers.load(Relaxed)
+        let is_concerned = self.peer_caches.is_any_known.load(Relaxed)
             || self
                 .environment()
                 .is_some_and(|it| it.snapshot.load().uses_cache);
@@ -136,9 +186,9 @@ impl ClusterNode {
             );
         };
 
-        self.has_purging_peers.store(true, Relaxed);
+        self.peer_caches.is_any_known.store(true, Relaxed);
         if let PurgeMessage::Positions(positions) = &message {
-            let mut others = lock(&self.other_caches);
+            let mut others = lock(&self.peer_caches.digests);
             others.hear(&from.node, positions, self.world.now());
             if self.cache.other_caches.swap(others.summary(), Relaxed) != others.summary() {
                 self.cache.logs_grown.notify_waiters();
@@ -157,45 +207,10 @@ impl ClusterNode {
     /// Waits until a member has applied all cache purges before `position`. The error says why that
     /// could not be confirmed.
     pub async fn confirm_purge(&self, member: &str, position: PurgePosition) -> Result<(), String> {
-        let ask = AskRequest {
-            to: member.into(),
-            path: PAGE_PATH.into(),
-            query: format!("{}&{}", position.log, position.next),
-            hops_left: HOPS,
-        };
-
-        match timeout(
-            CONFIRM_WAIT + Duration::from_millis(500),
-            self.ask_with_retries(ask),
-        )
-        .await
-        {
-            Ok(Ok(reply)) if reply.status == 200 && reply.body.is_empty() => Ok(()),
-            Ok(Ok(reply)) => Err(String::from_utf8_lossy(&reply.body).trim_end().into()),
-            Ok(Err(why)) => Err(why.to_string()),
-            Err(_) => Err("the member did not respond in time".into()),
-        }
-    }
-
-    /// Answers a peer that asks whether this node has applied all cache purges up to the log
-    /// position in `query`: with an empty body if so, else with the reason.
-    pub(super) async fn purge_page(&self, query: &str) -> Bytes {
-        let position = query.split_once('&').and_then(|(log, next)| {
-            Some(PurgePosition {
-                log: log.parse().ok()?,
-                next: next.parse().ok()?,
-            })
-        });
-
-        match position {
-            Some(position)
-                if timeout(CONFIRM_WAIT, self.cache.reach(position))
-                    .await
-                    .is_ok() =>
-            {
-                Bytes::new()
-            }
-            _ => Bytes::from_static(b"the purge has not reached the member yet"),
+        match self.call(member, &PurgeConfirmation(position)).await {
+            Ok(why) if why.is_empty() => Ok(()),
+            Ok(why) => Err(String::from_utf8_lossy(&why).into()),
+            Err(error) => Err(error.to_string()),
         }
     }
 }

@@ -1,15 +1,36 @@
 //! Forwards an operator's queue command to the other cluster members, and publishes this node's
 //! queue backlog to them.
 
-use super::ClusterNode;
-use crate::member_api::{MemberAnswer, QueueCommands};
-use bytes::Bytes;
-use cluster::{gossip::Membership as _, offload};
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Declined, Json, PeerCall, escaped_json, parse_escaped_json},
+};
+use crate::member_api::MemberAnswer;
+use cluster::{gossip::Membership as _, offload, peers::AskRequest};
 use queues::QueueCommand;
 use records::{RecordWriteError, ReplicatedRecords, backlogs::NodeBacklog};
-use std::sync::{Arc, Weak};
+use serde_json::Value;
+use std::sync::Arc;
 
-pub(super) const PAGE_PATH: &str = "/queues/order";
+impl PeerCall for QueueCommand {
+    const PATH: &'static str = "/queues/order";
+
+    type Reply = Json<Value>;
+
+    fn query(&self) -> String {
+        escaped_json(self)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        parse_escaped_json(ask)
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let queues = at.environment()?.queue_commands.upgrade();
+        let queues = queues.ok_or(Declined::Unknown)?;
+        Ok(Json(queues.carry_out(self).await))
+    }
+}
 
 impl ClusterNode {
     /// Whether another member has a name that `is_named` accepts, also one that is gone or has
@@ -22,11 +43,11 @@ impl ClusterNode {
     }
 
     pub async fn command_queue(&self, command: &QueueCommand) -> Vec<MemberAnswer> {
-        self.ask_all_members(PAGE_PATH, &query_of(command)).await
+        self.call_all(command).await
     }
 
     pub async fn command_queue_at(&self, member: Arc<str>, command: &QueueCommand) -> MemberAnswer {
-        self.ask_member(member, PAGE_PATH, &query_of(command)).await
+        self.call_for_operator(member, command).await
     }
 
     pub async fn publish_backlog(
@@ -50,22 +71,4 @@ impl ClusterNode {
             .alive()
             .any(|member| *member.name == *name)
     }
-}
-
-fn query_of(command: &QueueCommand) -> String {
-    config::percent::encode(&serde_json::json!(command).to_string()).to_string()
-}
-
-/// Carries out an operator's queue command that a peer has forwarded, and returns the result as
-/// JSON. `None` for a command that this release does not know.
-pub(super) async fn page(queues: &Weak<dyn QueueCommands>, query: &str) -> Option<Bytes> {
-    let command = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
-    Some(
-        queues
-            .upgrade()?
-            .carry_out(command)
-            .await
-            .to_string()
-            .into(),
-    )
 }

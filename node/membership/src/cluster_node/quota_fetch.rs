@@ -1,20 +1,21 @@
 //! Fetches quota usage from peers when a node starts, because its disk may be empty or outdated.
 //! Then waits until the node and its peers report new usage to each other.
 
-use super::{CertificateSource, ClusterNode, admin_backend::SEES_PATH, mutual_view};
+use super::{
+    CertificateSource, ClusterNode,
+    admin_backend::SEES_PATH,
+    mutual_view,
+    peer_call::{Answer, Callee, Delivery, PeerCall, ReplyBody},
+};
 use actors::limiter::SHARDS;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use cluster::{
     gossip::Membership,
     limits::{KeyOwners, QuotaRow},
     offload,
-    peers::{AskReply, AskRequest},
+    peers::AskRequest,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
-/// The path at which only peers can fetch the usage of quotas. Its query is the first shard that is
-/// requested.
-pub(super) const PAGE_PATH: &str = "/quotas";
 
 /// A reply with quota usage ends after the limiter shard with which it reaches this many rows, of
 /// 48 bytes each.
@@ -43,38 +44,80 @@ enum PeerQuotas {
     StillStarting,
 }
 
-/// Returns one page of quota usage for a peer: the limiter shard at which the next page begins,
-/// whether this node still waits for its own peers' usage, and the usage rows.
-pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
-    let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
-    let limiter = cluster_node.limiter.clone();
+pub(super) struct QuotaQuery {
+    first_shard: usize,
+}
 
-    let page = move || {
-        let mut rows = Vec::new();
-        let mut next = from;
-        while next < SHARDS && rows.len() < ROWS_ENOUGH {
-            rows.extend(limiter.quota_rows_for_peer(next));
-            next += 1;
-        }
+pub(super) struct QuotaPage {
+    /// The limiter shard at which the next page begins.
+    next_shard: usize,
+    /// Whether the node still waits for the usage of its own peers.
+    is_starting: bool,
+    /// Encoded, because that takes too long for a worker.
+    rows: Bytes,
+}
 
-        rows.truncate(ROWS_MAX);
-        let mut page = BytesMut::new();
-        page.put_u8(next as u8);
-        page.put_u8(limiter.is_awaiting_peer_quotas().into());
-        page.put_slice(&QuotaRow::write_all(&rows));
-        page.freeze()
-    };
+impl PeerCall for QuotaQuery {
+    const PATH: &'static str = "/quotas";
+    const DELIVERY: Delivery = Delivery::Direct;
+    const TIMEOUT: Option<Duration> = None;
 
-    Some(offload(&*cluster_node.world, page).await)
+    type Reply = QuotaPage;
+
+    fn query(&self) -> String {
+        self.first_shard.to_string()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let first_shard = ask.query.parse().ok().filter(|shard| *shard < SHARDS)?;
+        Some(Self { first_shard })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let limiter = at.node.limiter.clone();
+        let page = move || {
+            let mut rows = Vec::new();
+            let mut next_shard = self.first_shard;
+            while next_shard < SHARDS && rows.len() < ROWS_ENOUGH {
+                rows.extend(limiter.quota_rows_for_peer(next_shard));
+                next_shard += 1;
+            }
+
+            rows.truncate(ROWS_MAX);
+            QuotaPage {
+                next_shard,
+                is_starting: limiter.is_awaiting_peer_quotas(),
+                rows: QuotaRow::write_all(&rows).into(),
+            }
+        };
+
+        Ok(offload(&*at.node.world, page).await)
+    }
+}
+
+impl ReplyBody for QuotaPage {
+    fn encode(self) -> Bytes {
+        let head = [self.next_shard as u8, self.is_starting.into()];
+        [&head[..], &self.rows].concat().into()
+    }
+
+    fn decode(body: Bytes) -> Option<Self> {
+        let [next_shard, is_starting] = *body.first_chunk()?;
+        Some(Self {
+            next_shard: next_shard.into(),
+            is_starting: is_starting != 0,
+            rows: body.slice(2..),
+        })
+    }
 }
 
 impl ClusterNode {
     /// Whether the cluster may have other nodes, from which a starting node should fetch how much
     /// of each quota is used.
     pub fn expects_peers(&self) -> bool {
-        self.known_at_start.0 > 0
+        self.earlier_peers.count() > 0
             || !self.cluster_config.join.is_empty()
-            || matches!(*self.certificate_source(), CertificateSource::Token(_))
+            || matches!(*self.identity.source(), CertificateSource::Token(_))
     }
 
     /// Returns once this node knows what its peers have used of quotas and of slow rates, and both
@@ -158,7 +201,7 @@ impl ClusterNode {
                 .values()
                 .any(|result| *result == PeerQuotas::Received);
             let all = !linked.is_empty() && linked.iter().all(|peer| results.contains_key(peer));
-            if all && (knows || results.len() >= self.known_at_start.0.max(1)) {
+            if all && (knows || results.len() >= self.earlier_peers.count().max(1)) {
                 return;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -170,28 +213,18 @@ impl ClusterNode {
         let mut next = 0;
         let mut result = PeerQuotas::Received;
         while next < SHARDS {
-            let ask = AskRequest {
-                to: peer.to_string(),
-                path: PAGE_PATH.into(),
-                query: next.to_string(),
-                hops_left: 0,
-            };
-            let AskReply { status, body, .. } = self.peers.ask(peer, ask).await.ok()?;
-            let (Some(([then, is_starting], rows)), 200) = (body.split_first_chunk(), status)
-            else {
-                return None;
-            };
-
-            if usize::from(*then) <= next {
+            let query = QuotaQuery { first_shard: next };
+            let page = self.call(peer, &query).await.ok()?;
+            if page.next_shard <= next {
                 return None;
             }
 
-            next = usize::from(*then);
-            if *is_starting != 0 {
+            next = page.next_shard;
+            if page.is_starting {
                 result = PeerQuotas::StillStarting;
             }
 
-            if let Some(rows) = QuotaRow::read_all(rows) {
+            if let Some(rows) = QuotaRow::read_all(&page.rows) {
                 let limiter = self.limiter.clone();
                 let world = self.world.clone();
                 let mut owners = KeyOwners::new(self.node_name().clone(), self.region().clone());

@@ -1,29 +1,18 @@
 //! Hands the buckets of slow rate limits over in a rollout. A node that starts fetches them from
 //! its peers, and one that leaves asks its peers to fetch them.
 
-use super::ClusterNode;
+use super::{
+    ClusterNode,
+    peer_call::{Answer, CallError, Callee, Declined, Delivery, PeerCall, ReplyBody},
+};
 use actors::limiter::{RateReceiver, SHARDS};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use cluster::{
-    gossip::Membership as _,
-    limits::RateRow,
-    member::MemberState,
-    offload,
-    peers::{AskReply, AskRequest},
+    gossip::Membership as _, limits::RateRow, member::MemberState, offload, peers::AskRequest,
 };
 use futures_util::future::join_all;
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 use tokio::time::timeout;
-
-/// The path at which only peers can fetch the buckets. Its query is the first shard that is
-/// requested.
-pub(super) const PAGE_PATH: &str = "/rates";
-
-/// The path at which a node that leaves asks a peer to fetch them. Its query is one of the two
-/// words below, a space, and the name of that node.
-pub(super) const OFFER_PATH: &str = "/rates-offered";
-const AS_STAYING: &str = "staying";
-const AS_HEIR: &str = "heir";
 
 /// A page ends after the limiter shard with which it reaches this many rows.
 const ROWS_ENOUGH: usize = 5_000;
@@ -31,25 +20,104 @@ const ROWS_ENOUGH: usize = 5_000;
 /// How long a node that leaves waits for its peers to fetch the buckets.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns one page of buckets: the shard at which the next page begins, and the rows.
-pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
-    let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
-    let (limiter, world) = (cluster_node.limiter.clone(), cluster_node.world.clone());
-    let page = move || {
-        let mut rows = Vec::new();
-        let mut next = from;
-        while next < SHARDS && rows.len() < ROWS_ENOUGH {
-            rows.extend(limiter.rate_rows(next, world.now()));
-            next += 1;
-        }
+pub(super) struct RateQuery {
+    first_shard: usize,
+}
 
-        let mut page = BytesMut::new();
-        page.put_u8(next as u8);
-        page.put_slice(&RateRow::write_all(&rows));
-        page.freeze()
-    };
+pub(super) struct RatePage {
+    /// The limiter shard at which the next page begins.
+    next_shard: usize,
+    /// Encoded, because that takes too long for a worker.
+    rows: Bytes,
+}
 
-    Some(offload(&*cluster_node.world, page).await)
+/// Asks a peer to fetch the buckets of a node that leaves.
+pub(super) struct RateOffer {
+    leaving: Arc<str>,
+    is_for_good: bool,
+}
+
+impl PeerCall for RateQuery {
+    const PATH: &'static str = "/rates";
+    const DELIVERY: Delivery = Delivery::Direct;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = RatePage;
+
+    fn query(&self) -> String {
+        self.first_shard.to_string()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let first_shard = ask.query.parse().ok().filter(|shard| *shard < SHARDS)?;
+        Some(Self { first_shard })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let (limiter, world) = (at.node.limiter.clone(), at.node.world.clone());
+        let page = move || {
+            let mut rows = Vec::new();
+            let mut next_shard = self.first_shard;
+            while next_shard < SHARDS && rows.len() < ROWS_ENOUGH {
+                rows.extend(limiter.rate_rows(next_shard, world.now()));
+                next_shard += 1;
+            }
+
+            RatePage {
+                next_shard,
+                rows: RateRow::write_all(&rows).into(),
+            }
+        };
+
+        Ok(offload(&*at.node.world, page).await)
+    }
+}
+
+impl ReplyBody for RatePage {
+    fn encode(self) -> Bytes {
+        [&[self.next_shard as u8], &self.rows[..]].concat().into()
+    }
+
+    fn decode(body: Bytes) -> Option<Self> {
+        Some(Self {
+            next_shard: usize::from(*body.first()?),
+            rows: body.slice(1..),
+        })
+    }
+}
+
+impl PeerCall for RateOffer {
+    const PATH: &'static str = "/rates-offered";
+    const DELIVERY: Delivery = Delivery::Direct;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = ();
+
+    fn query(&self) -> String {
+        let role = if self.is_for_good { "heir" } else { "staying" };
+        format!("{role} {}", self.leaving)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let (role, leaving) = ask.query.split_once(' ')?;
+        matches!(role, "heir" | "staying").then(|| Self {
+            leaving: leaving.into(),
+            is_for_good: role == "heir",
+        })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let receiver = if !self.is_for_good {
+            RateReceiver::Staying
+        } else if at.node.state() != MemberState::Draining {
+            RateReceiver::Heir
+        } else {
+            return Err(Declined::Unknown);
+        };
+
+        at.node.fetch_rates_from(&self.leaving, receiver).await;
+        Ok(())
+    }
 }
 
 impl ClusterNode {
@@ -57,9 +125,11 @@ impl ClusterNode {
     /// begins to drain.
     pub async fn share_rates(&self) {
         let successors = self.rate_successors();
-        let offers = successors
-            .iter()
-            .map(|peer| self.offer_rates(peer, AS_STAYING));
+        let offer = RateOffer {
+            leaving: self.node_name().clone(),
+            is_for_good: false,
+        };
+        let offers = successors.iter().map(|peer| self.call(peer, &offer));
         let _ = timeout(OFFER_TIMEOUT, join_all(offers)).await;
     }
 
@@ -67,8 +137,12 @@ impl ClusterNode {
     pub async fn hand_over_rates(&self) {
         // A peer that does not answer may have taken the tokens, so no further one is asked.
         let bequeath = async {
+            let offer = RateOffer {
+                leaving: self.node_name().clone(),
+                is_for_good: true,
+            };
             for peer in self.rate_successors() {
-                if self.offer_rates(&peer, AS_HEIR).await != Some(false) {
+                if let Ok(()) | Err(CallError::Link(_)) = self.call(&peer, &offer).await {
                     return;
                 }
             }
@@ -98,29 +172,6 @@ impl ClusterNode {
         staying.iter().map(|member| member.name.clone()).collect()
     }
 
-    /// Returns whether the peer has accepted, or `None` if it has not answered.
-    async fn offer_rates(&self, peer: &Arc<str>, role: &str) -> Option<bool> {
-        let ask = AskRequest {
-            to: peer.to_string(),
-            path: OFFER_PATH.into(),
-            query: format!("{role} {}", self.node_name()),
-            hops_left: 0,
-        };
-        let reply = self.peers.ask(peer, ask).await.ok()?;
-        Some(reply.status == 200)
-    }
-
-    pub(super) async fn accept_rate_offer(&self, query: &str) -> Option<Bytes> {
-        let (receiver, peer) = match query.split_once(' ')? {
-            (AS_STAYING, peer) => (RateReceiver::Staying, peer),
-            (AS_HEIR, peer) if self.state() != MemberState::Draining => (RateReceiver::Heir, peer),
-            _ => return None,
-        };
-
-        self.fetch_rates_from(peer, receiver).await;
-        Some(Bytes::new())
-    }
-
     pub(super) async fn fetch_rates_from_all(&self) {
         if self.limiter.has_slow_rates() {
             let peers = self.linked_peers();
@@ -135,30 +186,14 @@ impl ClusterNode {
     async fn fetch_rates_from(&self, peer: &str, receiver: RateReceiver) {
         let mut shard = 0;
         while shard < SHARDS
-            && let Some((next, rows)) = self.fetch_rate_page(peer, shard).await
+            && let Ok(page) = self.call(peer, &RateQuery { first_shard: shard }).await
+            && page.next_shard > shard
+            && let Some(rows) = RateRow::read_all(&page.rows)
         {
             let (limiter, world) = (self.limiter.clone(), self.world.clone());
             let merge = move || limiter.merge_rate_rows(&rows, receiver, world.now());
             offload(&*self.world, merge).await;
-            shard = next;
+            shard = page.next_shard;
         }
-    }
-
-    /// Returns the shard at which the next page begins, and the rows.
-    async fn fetch_rate_page(&self, peer: &str, shard: usize) -> Option<(usize, Vec<RateRow>)> {
-        let ask = AskRequest {
-            to: peer.into(),
-            path: PAGE_PATH.into(),
-            query: shard.to_string(),
-            hops_left: 0,
-        };
-        let AskReply { status, body, .. } = self.peers.ask(peer, ask).await.ok()?;
-
-        let (next, rows) = body.split_first()?;
-        let next = usize::from(*next);
-        if status != 200 || next <= shard {
-            return None;
-        }
-        Some((next, RateRow::read_all(rows)?))
     }
 }

@@ -1,35 +1,45 @@
 //! Finds out for a new node whether any other node has the cluster's records. `cluster::first_sync`
 //! has the rule.
 
-use super::{ClusterNode, peer_handler::HOPS};
-use bytes::Bytes;
+use super::{
+    ClusterNode,
+    peer_call::{Answer, Callee, Delivery, Json, PeerCall},
+};
 use cluster::{
     first_sync::{FirstSyncStep, RecordState, next_step},
     gossip::Membership as _,
-    lock,
-    peers::{AskReply, AskRequest},
+    peers::AskRequest,
 };
 use config::SeedAddress;
 use futures_util::StreamExt as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
-/// The path at which only peers can read a node's [`RecordState`].
-pub(super) const PAGE_PATH: &str = "/record-state";
-
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const ASKED_AT_ONCE: usize = 16;
 
 /// How many times in one search the nodes that others have named are asked in turn.
 const DEPTH_MAX: usize = 8;
 
-pub(super) fn page(cluster_node: &ClusterNode) -> Option<Bytes> {
-    serde_json::to_vec(&cluster_node.record_state())
-        .ok()
-        .map(Bytes::from)
+pub(super) struct StateQuery;
+
+impl PeerCall for StateQuery {
+    const PATH: &'static str = "/record-state";
+
+    type Reply = Json<RecordState>;
+
+    fn query(&self) -> String {
+        String::new()
+    }
+
+    fn parse(_: &AskRequest) -> Option<Self> {
+        Some(Self)
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        Ok(Json(at.node.record_state()))
+    }
 }
 
 fn is_host_name(seed: &SeedAddress) -> bool {
@@ -67,32 +77,17 @@ impl ClusterNode {
     }
 
     async fn record_state_of(&self, name: Arc<str>) -> Option<(Arc<str>, RecordState)> {
-        let ask = AskRequest {
-            to: name.to_string(),
-            path: PAGE_PATH.into(),
-            query: String::new(),
-            hops_left: HOPS,
-        };
-
         // A peer can be asked before gossip lists it.
-        let asking = async {
-            if self.peers.is_peer_alive(&name) {
-                self.peers.ask(&name, ask).await
-            } else {
-                self.forward_ask(None, ask).await
-            }
+        let by = if self.peers.is_peer_alive(&name) {
+            Delivery::Direct
+        } else {
+            Delivery::Relayed
         };
 
-        match tokio::time::timeout(REPLY_TIMEOUT + self.extra_answer_time, asking)
-            .await
-            .ok()?
-            .ok()?
-        {
-            AskReply {
-                status: 200, body, ..
-            } => Some((name, serde_json::from_slice(&body).ok()?)),
-            _ => None,
-        }
+        let reply = self
+            .call_by(&name, &StateQuery, by, StateQuery::TIMEOUT)
+            .await;
+        Some((name, reply.ok()?.0))
     }
 
     fn record_state(&self) -> RecordState {
@@ -107,8 +102,9 @@ impl ClusterNode {
     /// Returns the nodes that this one knows of, or else describes the seeds at which it has
     /// reached no node.
     pub(super) fn named_nodes(&self) -> Result<BTreeSet<Arc<str>>, Vec<String>> {
-        let seeds = lock(&self.resolved_seeds)
-            .clone()
+        let seeds = self
+            .seeds
+            .resolved()
             .ok_or_else(|| vec!["the seed addresses to resolve".to_string()])?;
         let view = self.gossip.view();
         let failed_links = self.peers.failed_links();

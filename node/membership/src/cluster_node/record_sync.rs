@@ -12,9 +12,9 @@ mod confirmation;
 mod differing_peers;
 mod pages;
 
-pub(super) use confirmation::CONFIRMATION_PATH;
 pub use confirmation::Confirmations;
-pub(super) use pages::page;
+pub(super) use confirmation::RecordConfirmation;
+pub(super) use pages::RecordQuery;
 
 use super::ClusterNode;
 use bytes::Bytes;
@@ -40,9 +40,6 @@ use std::{
 };
 use telemetry::problems::{FoundProblems, ProblemKind};
 use tokio::sync::Notify;
-
-/// Path prefix of the internal API by which peers compare and fetch replicated records.
-pub(super) const PAGE_PREFIX: &str = "/records/";
 
 /// The limit on record batches that wait to be merged. Records of a batch that is dropped are
 /// fetched later.

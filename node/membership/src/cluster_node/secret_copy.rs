@@ -143,7 +143,7 @@ impl ClusterNode {
 
         let (ours, tls) = self
             .keyring()
-            .zip(self.tls())
+            .zip(self.identity.tls())
             .ok_or("this node has not joined the cluster")?;
         if !found.authority.chain.ends_with(&*tls.roots()) {
             return Err("the CA in the Secret does not chain to this cluster's root CA".into());
@@ -171,7 +171,14 @@ impl ClusterNode {
 
         match RegionSecret::for_node(text, self.cluster_name(), self.region()) {
             Err(error) => Some(error.to_string()),
-            Ok(secret) if secret.authority.chain.ends_with(&*self.tls()?.roots()) => None,
+            Ok(secret)
+                if secret
+                    .authority
+                    .chain
+                    .ends_with(&*self.identity.tls()?.roots()) =>
+            {
+                None
+            }
             Ok(_) => Some("the secret belongs to a different cluster".into()),
         }
     }

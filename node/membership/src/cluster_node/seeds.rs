@@ -3,7 +3,8 @@
 use super::{ClusterNode, background_tasks::PUBLISH_INTERVAL};
 use cluster::{World, gossip::Membership, lock, log::LogLevel, resolve};
 use config::SeedAddress;
-use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, io, net::SocketAddr, sync::Mutex, time::Duration};
+use tokio::sync::Notify;
 
 /// The interval of the search for unknown cluster nodes while this node is connected to no peer.
 const SEEK_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,6 +15,43 @@ const SEEK_INTERVAL_LINKED: Duration = Duration::from_secs(15);
 
 /// The most seed addresses that one search for unknown cluster nodes tries.
 const SEEDS_MAX: usize = 256;
+
+/// The limit on stored seed addresses that operators have given.
+const OPERATOR_SEEDS_MAX: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Seeds {
+    /// Addresses that operators have given with `shoal join`.
+    from_operators: Mutex<Vec<SeedAddress>>,
+    /// `None` before the first search.
+    resolved: Mutex<Option<ResolvedSeeds>>,
+    search_wanted: Notify,
+}
+
+impl Seeds {
+    pub(super) fn add(&self, seed: SeedAddress) {
+        let mut seeds = lock(&self.from_operators);
+        if !seeds.contains(&seed) {
+            if seeds.len() >= OPERATOR_SEEDS_MAX {
+                seeds.remove(0);
+            }
+            seeds.push(seed);
+        }
+
+        drop(seeds);
+        self.search_now();
+    }
+
+    /// Wakes the background task `seeds`.
+    pub(super) fn search_now(&self) {
+        self.search_wanted.notify_one();
+    }
+
+    /// Returns what the seeds of the configuration have named at the last search.
+    pub(super) fn resolved(&self) -> Option<ResolvedSeeds> {
+        lock(&self.resolved).clone()
+    }
+}
 
 /// What the seeds in `[cluster] join` name.
 #[derive(Clone, Default)]
@@ -55,7 +93,7 @@ impl ClusterNode {
                 () = tokio::time::sleep(wait) => {}
                 // The interval depends on whether there is a link.
                 _ = changes.changed() => {}
-                () = self.seek_now.notified() => {}
+                () = self.seeds.search_wanted.notified() => {}
             }
 
             tokio::time::sleep(PUBLISH_INTERVAL).await;
@@ -65,14 +103,14 @@ impl ClusterNode {
     /// Returns addresses where nodes of the cluster may be: from operators, the configuration, DNS,
     /// and peers that were known before.
     pub(super) async fn seed_addresses(&self) -> Vec<SocketAddr> {
-        let of_operators = lock(&self.operator_seeds).clone();
+        let of_operators = lock(&self.seeds.from_operators).clone();
         let mut found = self.resolve_seeds(&of_operators).await.addresses;
         let configured = self.resolve_seeds(&self.cluster_config.join).await;
         found.extend(&configured.addresses);
-        *lock(&self.resolved_seeds) = Some(configured);
+        *lock(&self.seeds.resolved) = Some(configured);
 
         let is_alone = self.peers.links().is_empty();
-        let departed = lock(&self.departed).clone();
+        let departed = self.earlier_peers.departed().clone();
         let stored = self
             .store
             .peers()

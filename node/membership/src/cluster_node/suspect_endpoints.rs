@@ -1,19 +1,39 @@
 //! Tells the other members of endpoints that have gone silent or failed a probe here, and checks
 //! those that they report.
 
-use super::{ClusterNode, MemberEnvironment};
-use bytes::Bytes;
-use cluster::gossip::Membership as _;
+use super::{
+    ClusterNode, MemberEnvironment,
+    peer_call::{Answer, Callee, Json, PeerCall, escaped_json, parse_escaped_json},
+};
+use cluster::{gossip::Membership as _, peers::AskRequest};
 use futures_util::StreamExt as _;
 use outbound::upstream::Suspect;
-use serde_json::json;
-
-/// The path at which only peers can report endpoints.
-pub(super) const PAGE_PATH: &str = "/upstreams/suspects";
+use serde_json::{Value, json};
 
 /// So many endpoints with the longest names fit into one request.
 const REPORTED_AT_ONCE: usize = 32;
 const MEMBERS_AT_ONCE: usize = 32;
+
+pub(super) struct SuspectReport(Vec<Suspect>);
+
+impl PeerCall for SuspectReport {
+    const PATH: &'static str = "/upstreams/suspects";
+
+    type Reply = Json<Value>;
+
+    fn query(&self) -> String {
+        escaped_json(&self.0)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        parse_escaped_json(ask).map(Self)
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        check_suspects(at.environment()?, self.0);
+        Ok(Json(json!({})))
+    }
+}
 
 impl ClusterNode {
     pub(super) async fn report_suspect_endpoints(&self) {
@@ -30,11 +50,11 @@ impl ClusterNode {
                 .news(suspects.take(), self.world.now())
                 .chunks(REPORTED_AT_ONCE)
             {
-                let query = config::percent::encode(&json!(some).to_string()).to_string();
+                let report = SuspectReport(some.to_vec());
                 let view = self.gossip.view();
                 let others = view.alive().filter(|member| member.name != view.me);
                 let reports: Vec<_> = others
-                    .map(|member| self.ask_member(member.name.clone(), PAGE_PATH, &query))
+                    .map(|member| self.call(&member.name, &report))
                     .collect();
 
                 // A member that misses the report notices by its own requests and probes.
@@ -47,9 +67,7 @@ impl ClusterNode {
     }
 }
 
-pub(super) fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes> {
-    let reported: Vec<Suspect> =
-        serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+fn check_suspects(environment: &MemberEnvironment, reported: Vec<Suspect>) {
     let snapshot = environment.snapshot.load();
     for (service, endpoint) in environment
         .outbound
@@ -71,6 +89,4 @@ pub(super) fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes
             live.state.request_probe(endpoint);
         }
     }
-
-    Some(Bytes::from_static(b"{}"))
 }

@@ -1,12 +1,43 @@
 //! Sends the keys of TLS session tickets to the region's other nodes, over direct links only.
 
-use super::{ClusterNode, keyring_use::TICK};
-use bytes::Bytes;
+use super::{
+    ClusterNode,
+    keyring_use::TICK,
+    peer_call::{Answer, Callee, Declined, Delivery, PeerCall},
+};
 use cluster::peers::{AskRequest, PeerInfo};
 use futures_util::future::join_all;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-pub(super) const PAGE_PATH: &str = "/ticket-keys";
+pub(super) struct TicketKeyOffer(String);
+
+impl PeerCall for TicketKeyOffer {
+    const PATH: &'static str = "/ticket-keys";
+    const DELIVERY: Delivery = Delivery::Unaddressed;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = ();
+
+    fn query(&self) -> String {
+        self.0.clone()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        Some(Self(ask.query.clone()))
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let peers = at.node.peers_of_region();
+        if !peers.iter().any(|peer| *peer.node == *at.from) {
+            return Err(Declined::Unknown);
+        }
+
+        at.environment()?
+            .tickets
+            .merge(&self.0)
+            .ok_or(Declined::Unknown)
+    }
+}
 
 impl ClusterNode {
     fn peers_of_region(&self) -> Vec<Arc<PeerInfo>> {
@@ -36,21 +67,13 @@ impl ClusterNode {
                 let untold: Vec<_>;
                 (told, untold) = self.peers_of_region().into_iter().partition(is_told);
 
-                let ask = AskRequest {
-                    path: PAGE_PATH.into(),
-                    query,
-                    ..AskRequest::default()
-                };
-                let replies = join_all(
-                    untold
-                        .iter()
-                        .map(|peer| self.peers.ask(&peer.node, ask.clone())),
-                )
-                .await;
+                let offer = TicketKeyOffer(query);
+                let calls = untold.iter().map(|peer| self.call(&peer.node, &offer));
+                let replies = join_all(calls).await;
 
                 for (peer, reply) in untold.into_iter().zip(replies) {
                     // A peer with another keyring is asked again.
-                    if reply.is_ok_and(|reply| reply.status == 200) {
+                    if reply.is_ok() {
                         told.push(peer);
                     }
                 }
@@ -63,15 +86,5 @@ impl ClusterNode {
                 () = tokio::time::sleep(TICK) => {}
             }
         }
-    }
-
-    pub(super) fn take_ticket_keys(&self, from: &str, message: &str) -> Option<Bytes> {
-        self.peers_of_region()
-            .iter()
-            .find(|peer| *peer.node == *from)?;
-        self.environment()?
-            .tickets
-            .merge(message)
-            .map(|()| Bytes::new())
     }
 }

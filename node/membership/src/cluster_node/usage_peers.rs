@@ -3,15 +3,37 @@
 
 use super::{
     ClusterNode,
-    peer_handler::{HOPS, reply_body},
+    peer_call::{Answer, Callee, Declined, PeerCall},
 };
 use api::NoAnswer;
 use bytes::Bytes;
 use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use usage::{UsageMember, UsagePeers};
 
-pub(super) const PAGE_PATH: &str = "/usage";
+/// The crate `usage` encodes the query and its reply.
+pub(super) struct UsageQuery(String);
+
+impl PeerCall for UsageQuery {
+    const PATH: &'static str = "/usage";
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = Bytes;
+
+    fn query(&self) -> String {
+        self.0.clone()
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        Some(Self(ask.query.clone()))
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let usage = at.environment()?.usage.upgrade();
+        let usage = usage.ok_or(Declined::Stopping)?;
+        usage.answer(&self.0).await.ok_or(Declined::Unknown)
+    }
+}
 
 impl UsagePeers for ClusterNode {
     fn members(&self) -> Vec<UsageMember> {
@@ -45,12 +67,6 @@ impl UsagePeers for ClusterNode {
         member: &'a str,
         question: String,
     ) -> BoxFuture<'a, Result<Bytes, NoAnswer>> {
-        let ask = AskRequest {
-            to: member.into(),
-            path: PAGE_PATH.into(),
-            query: question,
-            hops_left: HOPS,
-        };
-        Box::pin(async move { reply_body(self.forward_ask(None, ask).await) })
+        Box::pin(async move { Ok(self.call(member, &UsageQuery(question)).await?) })
     }
 }

@@ -5,14 +5,14 @@
 //! comparison that follows a failed one skips what has arrived.
 
 use super::{
-    ClusterNode, PAGE_PREFIX,
+    ClusterNode, RecordQuery,
     differing_peers::Compared,
     pages::{ASKED_MAX, big_endian, decode_hashes, decode_versions},
 };
 use bytes::Bytes;
 use cluster::{
     WorkQueue, offload_in_order,
-    peers::{AskReply, AskRequest, PeerInfo},
+    peers::PeerInfo,
     replica::{BRANCHES, RecordId, RecordRefusal, Replica, differing_leaves},
     transfer_pace::TransferPace,
 };
@@ -196,28 +196,18 @@ impl Comparison<'_> {
     }
 
     async fn fetch(&mut self, page: &str, of: &[u8]) -> Result<Bytes, String> {
-        let path = format!("{PAGE_PREFIX}{}", self.pace.path(page));
-        let ask = AskRequest {
-            to: self.peer.node.to_string(),
-            path,
-            query: hex::encode(of),
-            hops_left: 0,
+        let query = RecordQuery {
+            part: self.pace.path(page).into(),
+            items: of.to_vec(),
         };
-        let asked = self.node.world.now();
 
-        match self.node.peers.ask(&self.peer.node, ask).await {
-            Ok(AskReply {
-                status: 200, body, ..
-            }) => {
-                self.pace.received(
-                    body.len(),
-                    self.node.world.now().saturating_duration_since(asked),
-                );
-                Ok(body)
-            }
-            Ok(reply) => Err(format!("the peer returned status {}", reply.status)),
-            Err(unreachable) => Err(unreachable.to_string()),
-        }
+        let asked = self.node.world.now();
+        let reply = self.node.call(&self.peer.node, &query).await;
+        let body = reply.map_err(|error| error.to_string())?;
+        let waited = self.node.world.now().saturating_duration_since(asked);
+        self.pace.received(body.len(), waited);
+
+        Ok(body)
     }
 }
 

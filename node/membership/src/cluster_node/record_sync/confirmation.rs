@@ -1,20 +1,11 @@
 //! Waits until other members have stored a change of a replicated record, and learns from them
 //! which nodes will never get it.
 
-use super::{super::peer_handler::HOPS, ClusterNode};
+use super::ClusterNode;
+use crate::cluster_node::peer_call::{Answer, Callee, PeerCall, ReplyBody};
 use bytes::Bytes;
-use cluster::{
-    hybrid_clock::Hlc,
-    member::MemberLiveness,
-    peers::{AskReply, AskRequest},
-    replica::RecordId,
-};
-use records::ReplicatedRecords;
+use cluster::{hybrid_clock::Hlc, member::MemberLiveness, peers::AskRequest, replica::RecordId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
-/// The reply at this path is a byte that says whether the member has stored a record, and a line
-/// for each node that it refuses.
-pub(crate) const CONFIRMATION_PATH: &str = "/record-confirmation";
 
 /// How long a cluster member that seems to be down has to confirm that it has a replicated record.
 const GONE_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -31,6 +22,73 @@ pub struct Confirmations {
     pub members: Vec<(Arc<str>, bool)>,
     /// The nodes that run, but that the cluster refuses.
     pub refused: BTreeSet<String>,
+}
+
+/// Asks whether a member has stored a version of a record.
+pub(crate) struct RecordConfirmation {
+    id: RecordId,
+    stamp: Hlc,
+}
+
+pub(crate) struct Confirmation {
+    is_stored: bool,
+    /// The nodes that the member refuses.
+    refused: Vec<String>,
+}
+
+impl PeerCall for RecordConfirmation {
+    const PATH: &'static str = "/record-confirmation";
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = Confirmation;
+
+    fn query(&self) -> String {
+        format!("{}{:016x}", self.id, self.stamp.to_bits())
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        let bytes = hex::decode(&ask.query).ok()?;
+        let (id, stamp) = bytes.split_first_chunk()?;
+        Some(Self {
+            id: RecordId(*id),
+            stamp: Hlc::from_bits(u64::from_be_bytes(stamp.try_into().ok()?)),
+        })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let records = at.environment()?.records.clone();
+        let is_stored = move || records.is_durable(self.id, self.stamp);
+        Ok(Confirmation {
+            is_stored: cluster::offload_in_order(
+                &*at.node.world,
+                cluster::WorkQueue::Records,
+                is_stored,
+            )
+            .await,
+            refused: at.node.refused_names(),
+        })
+    }
+}
+
+impl ReplyBody for Confirmation {
+    fn encode(self) -> Bytes {
+        let refused = self.refused.join("\n");
+        [&[self.is_stored.into()], refused.as_bytes()]
+            .concat()
+            .into()
+    }
+
+    fn decode(body: Bytes) -> Option<Self> {
+        let (is_stored, refused) = body.split_first()?;
+        let refused = String::from_utf8_lossy(refused);
+        Some(Self {
+            is_stored: *is_stored == 1,
+            refused: refused
+                .lines()
+                .map(|name| name.escape_debug().to_string())
+                .collect(),
+        })
+    }
 }
 
 impl ClusterNode {
@@ -97,37 +155,13 @@ impl ClusterNode {
         stamp: Hlc,
     ) -> Vec<String> {
         loop {
-            let ask = AskRequest {
-                to: member.to_string(),
-                path: CONFIRMATION_PATH.into(),
-                query: format!("{id}{:016x}", stamp.to_bits()),
-                hops_left: HOPS,
-            };
-            if let Ok(AskReply {
-                status: 200, body, ..
-            }) = self.forward_ask(None, ask).await
-                && let [1, refused @ ..] = &body[..]
+            if let Ok(reply) = self.call(member, &RecordConfirmation { id, stamp }).await
+                && reply.is_stored
             {
-                return String::from_utf8_lossy(refused)
-                    .lines()
-                    .map(|name| name.escape_debug().to_string())
-                    .collect();
+                return reply.refused;
             }
 
             tokio::time::sleep(ASK_AGAIN).await;
         }
-    }
-
-    pub(crate) async fn confirmation_page(
-        &self,
-        records: &Arc<ReplicatedRecords>,
-        query: &str,
-    ) -> Option<Bytes> {
-        let is_stored = super::page(records, &*self.world, "keeps", query).await?;
-        Some(
-            [&is_stored[..], self.refused_names().join("\n").as_bytes()]
-                .concat()
-                .into(),
-        )
     }
 }

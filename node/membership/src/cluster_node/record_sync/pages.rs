@@ -1,16 +1,16 @@
 //! The internal API by which peers compare and fetch this node's replicated records, and its
 //! encodings.
 
+use crate::cluster_node::peer_call::{Answer, Callee, Declined, Delivery, PeerCall};
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster::{
-    WorkQueue, World,
-    hybrid_clock::Hlc,
-    offload_in_order,
+    WorkQueue, offload_in_order,
+    peers::AskRequest,
     replica::{BRANCHES, RecordId},
     transfer_pace::TransferPace,
 };
 use records::ReplicatedRecords;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, time::Duration};
 
 /// The largest reply to a peer that lists the versions of replicated records, in bytes.
 const VERSIONS_MAX: usize = 2 << 20;
@@ -18,21 +18,42 @@ const VERSIONS_MAX: usize = 2 << 20;
 /// The limit on hash tree leaves or replicated records that one request asks a peer for.
 pub(super) const ASKED_MAX: usize = 256;
 
-/// Answers a peer's request to compare or fetch replicated records. `None` if the request is
-/// unknown or malformed.
-pub(crate) async fn page(
-    records: &Arc<ReplicatedRecords>,
-    world: &dyn World,
-    page: &str,
-    of: &str,
-) -> Option<Bytes> {
-    let records = records.clone();
-    let page = page.to_string();
-    let of = hex::decode(of).ok()?;
-    offload_in_order(world, WorkQueue::Records, move || {
-        answer(&records, &page, &of)
-    })
-    .await
+/// Asks for a part of a peer's hash tree, or for records.
+pub(crate) struct RecordQuery {
+    /// The kind of part, with the size that the reply may have.
+    pub(super) part: String,
+    /// The branches, leaves or ids that are asked for.
+    pub(super) items: Vec<u8>,
+}
+
+impl PeerCall for RecordQuery {
+    const PATH: &'static str = "/records/";
+    const DELIVERY: Delivery = Delivery::Direct;
+    const TIMEOUT: Option<Duration> = None;
+
+    type Reply = Bytes;
+
+    fn path(&self) -> String {
+        format!("{}{}", Self::PATH, self.part)
+    }
+
+    fn query(&self) -> String {
+        hex::encode(&self.items)
+    }
+
+    fn parse(ask: &AskRequest) -> Option<Self> {
+        Some(Self {
+            part: ask.path.strip_prefix(Self::PATH)?.into(),
+            items: hex::decode(&ask.query).ok()?,
+        })
+    }
+
+    async fn answer(self, at: Callee<'_>) -> Answer<Self> {
+        let records = at.environment()?.records.clone();
+        let read = move || answer(&records, &self.part, &self.items);
+        let reply = offload_in_order(&*at.node.world, WorkQueue::Records, read).await;
+        reply.ok_or(Declined::Unknown)
+    }
 }
 
 fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
@@ -78,11 +99,6 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
         "whole" => records.with_replica(|replica| {
             replica.encode_leaves(&leaves().collect::<BTreeSet<_>>(), reply_max)
         }),
-        "keeps" => {
-            let (id, stamp) = of.split_first_chunk::<16>()?;
-            let stamp = Hlc::from_bits(u64::from_be_bytes(stamp.try_into().ok()?));
-            Bytes::copy_from_slice(&[u8::from(records.is_durable(RecordId(*id), stamp))])
-        }
         _ => return None,
     })
 }

@@ -73,82 +73,92 @@ impl FileRole<'_> {
         table: &mut DeTable<'_>,
         r: &mut ConfigReader<'_>,
     ) -> Vec<SharedSection> {
-        if self == Self::KeyVaultAccess {
-            keep_only::<Root>(table, &["version", "include", "key_vault", "node"]);
-            return Vec::new();
-        }
-
-        if let Self::Identity { with_authority } = self {
-            keep_only::<Root>(table, &["version", "include", "node", "cluster"]);
-            if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
-                keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
+        match self {
+            Self::Own => return shared_sections(file, table),
+            Self::OwnBesideDocuments => {
+                let shared = shared_sections(file, table);
+                for section in &shared {
+                    table.remove(section.name);
+                }
+                return shared;
             }
-
-            if let Some(DeValue::Table(cluster)) =
-                table.get_mut("cluster").map(toml::Spanned::get_mut)
-            {
-                keep_only::<ClusterTable>(
-                    cluster,
-                    if with_authority {
-                        &["name", "bind", "authority"]
-                    } else {
-                        &["name", "bind"]
-                    },
-                );
+            Self::KeyVaultAccess => {
+                keep_only::<Root>(table, &["version", "include", "key_vault", "node"])
             }
-
-            return Vec::new();
-        }
-
-        let mut find = |name: &str, remove: bool| {
-            let at = Span::new(file, table.get_key_value(name)?.0.span());
-            if remove {
-                table.remove(name);
-            }
-            Some(at)
-        };
-
-        if matches!(self, Self::Own | Self::OwnBesideDocuments) {
-            let names = DOCUMENT_SECTIONS
-                .into_iter()
-                .chain(MAIN_SECTIONS)
-                .filter(|name| *name != "auth");
-            return names
-                .filter_map(|name| {
-                    Some(SharedSection {
-                        name,
-                        at: find(name, self != Self::Own)?,
-                    })
-                })
-                .collect();
-        }
-
-        for name in NODE_SECTIONS {
-            let Some(at) = find(name, true) else { continue };
-            let problem = r.problems.warning(
-                codes::NODE_SECTION,
-                at,
-                format!("[{name}] has no effect in a file that is uploaded with `shoal apply`"),
-            );
-            problem.help("move this section to each node's configuration file");
-        }
-
-        if matches!(self, Self::Document(name) if name != MAIN_DOCUMENT) {
-            for name in MAIN_SECTIONS {
-                let Some(at) = find(name, true) else { continue };
-                let problem = r.problems.error(
-                    codes::MAIN_SECTION,
-                    at,
-                    format!("[{name}] is only allowed in the `{MAIN_DOCUMENT}` document"),
-                );
-                problem.help(format!(
-                    "move the section to that document, or apply this file with \
-                     `--name {MAIN_DOCUMENT}`"
-                ));
+            Self::Identity { with_authority } => keep_identity(table, with_authority),
+            Self::Draft | Self::Document(MAIN_DOCUMENT) => remove_node_sections(file, table, r),
+            Self::Document(_) => {
+                remove_node_sections(file, table, r);
+                remove_main_sections(file, table, r);
             }
         }
 
         Vec::new()
+    }
+}
+
+fn shared_sections(file: u32, table: &DeTable<'_>) -> Vec<SharedSection> {
+    let mut found = Vec::new();
+    for name in DOCUMENT_SECTIONS.into_iter().chain(MAIN_SECTIONS) {
+        if name != "auth"
+            && let Some((key, _)) = table.get_key_value(name)
+        {
+            found.push(SharedSection {
+                name,
+                at: Span::new(file, key.span()),
+            });
+        }
+    }
+
+    found
+}
+
+fn keep_identity(table: &mut DeTable<'_>, with_authority: bool) {
+    keep_only::<Root>(table, &["version", "include", "node", "cluster"]);
+    if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
+        keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
+    }
+
+    if let Some(DeValue::Table(cluster)) = table.get_mut("cluster").map(toml::Spanned::get_mut) {
+        let wanted: &[&str] = if with_authority {
+            &["name", "bind", "authority"]
+        } else {
+            &["name", "bind"]
+        };
+        keep_only::<ClusterTable>(cluster, wanted);
+    }
+}
+
+/// Removes a section, and returns where it was.
+fn remove_section(name: &str, file: u32, table: &mut DeTable<'_>) -> Option<Span> {
+    let at = Span::new(file, table.get_key_value(name)?.0.span());
+    table.remove(name);
+    Some(at)
+}
+
+fn remove_node_sections(file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) {
+    for name in NODE_SECTIONS {
+        if let Some(at) = remove_section(name, file, table) {
+            let message =
+                format!("[{name}] has no effect in a file that is uploaded with `shoal apply`");
+            r.problems
+                .warning(codes::NODE_SECTION, at, message)
+                .help("move this section to each node's configuration file");
+        }
+    }
+}
+
+fn remove_main_sections(file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) {
+    for name in MAIN_SECTIONS {
+        if let Some(at) = remove_section(name, file, table) {
+            let message = format!("[{name}] is only allowed in the `{MAIN_DOCUMENT}` document");
+            let help = format!(
+                "move the section to that document, or apply this file with `--name {MAIN_DOCUMENT}`"
+            );
+            r.problems
+                .error(codes::MAIN_SECTION, at, message)
+                .help(help);
+        }
     }
 }
 

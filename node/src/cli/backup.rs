@@ -10,6 +10,7 @@ mod job;
 mod reporting;
 pub(super) mod restore;
 
+use self::reporting::Outcome;
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, configured_node::ConfiguredNode, duration,
     error, signals::Signals,
@@ -176,7 +177,7 @@ pub(super) fn backup(
         Err(error) => Err(error.into()),
     };
 
-    reporter.record(Some(&made), terminal)?;
+    reporter.record(Outcome::from(&made), terminal)?;
     made.map(|_| Exit::Ok).map_err(BackupFailure::into_error)
 }
 
@@ -244,7 +245,7 @@ fn repeat(
         job.to.display(),
         format_duration(every)
     )?;
-    reporter.record(None, terminal)?;
+    reporter.record(Outcome::Pending, terminal)?;
 
     let mut pauses = Backoff::new(every.min(LOOK_PAUSE_MIN), every.min(LOOK_PAUSE_MAX));
     let mut is_compared = false;
@@ -281,10 +282,11 @@ fn repeat(
         is_compared = made.is_ok();
 
         // A node that is still starting has its own problem, and its backup becomes overdue.
-        reporter.record(
-            Some(&made).filter(|made| !matches!(made, Err(BackupFailure::NoState(_)))),
-            terminal,
-        )?;
+        let outcome = match &made {
+            Err(BackupFailure::NoState(_)) => Outcome::Pending,
+            other => other.into(),
+        };
+        reporter.record(outcome, terminal)?;
 
         if let Err(failure) = made {
             writeln!(

@@ -97,20 +97,10 @@ impl BackgroundTask for IssuerKeysTask {
             loop {
                 revisions.mark_unchanged();
                 let issuers: Vec<_> = remote_issuers(&self.snapshot).collect();
-                let mut keeping =
-                    pin!(async {
-                        join_all(issuers.iter().filter_map(|issuer| {
-                            Some(keep_fresh(&self, issuer, issuer.remote()?))
-                        }))
-                        .await;
-                        pending::<()>().await;
-                    });
+                let mut keeping = pin!(keep_all_fresh(&self, &issuers));
 
                 // A revision with the same issuers does not interrupt a fetch.
-                while remote_issuers(&self.snapshot)
-                    .map(|issuer| Arc::as_ptr(&issuer))
-                    .eq(issuers.iter().map(Arc::as_ptr))
-                {
+                while has_issuers(&self.snapshot, &issuers) {
                     tokio::select! {
                         () = &mut keeping => {}
                         changed = revisions.changed() => if changed.is_err() {
@@ -138,6 +128,24 @@ fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>
         .cloned()
         .collect::<Vec<_>>()
         .into_iter()
+}
+
+fn has_issuers(current: &CurrentSnapshot, issuers: &[Arc<Issuer>]) -> bool {
+    let present = remote_issuers(current).map(|issuer| Arc::as_ptr(&issuer));
+    present.eq(issuers.iter().map(Arc::as_ptr))
+}
+
+/// Never returns, also if there are no issuers.
+async fn keep_all_fresh(task: &IssuerKeysTask, issuers: &[Arc<Issuer>]) {
+    let mut refreshes = Vec::new();
+    for issuer in issuers {
+        if let Some(remote) = issuer.remote() {
+            refreshes.push(keep_fresh(task, issuer, remote));
+        }
+    }
+
+    join_all(refreshes).await;
+    pending().await
 }
 
 async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
@@ -299,14 +307,14 @@ async fn fetch_keys(
         return Ok(fetched);
     }
 
-    let of_configuration = match &policy.keys {
+    let configuration_url = match &policy.keys {
         TokenKeySource::Discovery(address) => Some(issuer_document::configuration_url(address)),
         TokenKeySource::Configuration(address) => Some(address.to_string()),
         _ => None,
     };
 
     let known = remote.lock().key_set_url.clone();
-    let url = match (of_configuration, known) {
+    let url = match (configuration_url, known) {
         (None, _) => source.to_string(),
         (Some(_), Some(url)) => url,
         (Some(address), None) => {
@@ -414,6 +422,11 @@ pub(super) async fn get(
     Ok((response.body, issuer_document::lifetime(&response.headers)))
 }
 
+fn has_key_source(issuer: &Issuer, source: &str) -> bool {
+    let address = issuer.verifier().policy().keys.address();
+    address.is_some_and(|url| **url == *source)
+}
+
 /// Answers another member's request for a JWT issuer's keys. Fetches them first if one of
 /// `wanted_ids` is unknown. `None` if this node does not have the issuer.
 pub async fn serve_to_peer(
@@ -422,16 +435,7 @@ pub async fn serve_to_peer(
     source: &str,
     wanted_ids: &[String],
 ) -> Option<Result<FetchedKeys, Arc<IssuerKeysError>>> {
-    let is_meant = |issuer: &Arc<Issuer>| {
-        issuer
-            .verifier()
-            .policy()
-            .keys
-            .address()
-            .is_some_and(|url| **url == *source)
-    };
-
-    let issuer = remote_issuers(current).find(is_meant)?;
+    let issuer = remote_issuers(current).find(|issuer| has_key_source(issuer, source))?;
     let remote = issuer.remote()?;
     let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
 

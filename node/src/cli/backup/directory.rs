@@ -31,26 +31,20 @@ pub(super) fn file_name(label: &BackupLabel) -> String {
 }
 
 pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
-    Some(
-        SystemTime::UNIX_EPOCH
-            + Duration::from_millis(
-                text.parse::<jiff::Timestamp>()
-                    .ok()?
-                    .as_millisecond()
-                    .try_into()
-                    .ok()?,
-            ),
-    )
+    let time: jiff::Timestamp = text.parse().ok()?;
+    let since_1970 = u64::try_from(time.as_millisecond()).ok()?;
+    Some(SystemTime::UNIX_EPOCH + Duration::from_millis(since_1970))
 }
 
 impl BackupFile {
     /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup`
     /// has not named.
     fn of(path: PathBuf) -> Option<Self> {
-        let is_complete = path
-            .extension()
-            .filter(|it| *it == "backup" || *it == INCOMPLETE)?
-            != INCOMPLETE;
+        let is_complete = match path.extension()?.to_str()? {
+            "backup" => true,
+            INCOMPLETE => false,
+            _ => return None,
+        };
 
         let (node, time) = path
             .file_stem()?
@@ -70,17 +64,15 @@ impl BackupFile {
 impl BackupDirectory {
     /// Returns `None` if there is no directory at this path.
     pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>, CliError> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+
+        if directory == Path::new(STREAM) {
+            return Ok(None);
+        }
+
         match disk.list(directory) {
-            _ if directory == Path::new(STREAM) => Ok(None),
             Ok(paths) => Ok(Some(Self::of(paths))),
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
-                Ok(None)
-            }
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
             Err(error) => Err(refused(format!(
                 "cannot read {}: {error}",
                 directory.display()
@@ -116,11 +108,14 @@ impl BackupDirectory {
         every: Duration,
         now: SystemTime,
     ) -> Option<SystemTime> {
-        self.newest_first(node).map(|file| file.made).find(|made| {
-            now.duration_since(*made)
-                .unwrap_or_else(|ahead| ahead.duration())
-                < every
-        })
+        for file in self.newest_first(node) {
+            let age = now.duration_since(file.made);
+            if age.unwrap_or_else(|ahead| ahead.duration()) < every {
+                return Some(file.made);
+            }
+        }
+
+        None
     }
 }
 

@@ -9,6 +9,26 @@ use std::{
     time::SystemTime,
 };
 
+/// What a backup command has to report.
+pub(super) enum Outcome {
+    /// There is no result yet, but backups are expected.
+    Pending,
+    Created(SystemTime),
+    /// The state lacks something that the last backup has.
+    Loss(String),
+    Failed(String),
+}
+
+impl From<&Result<SystemTime, BackupFailure>> for Outcome {
+    fn from(result: &Result<SystemTime, BackupFailure>) -> Self {
+        match result {
+            Ok(at) => Self::Created(*at),
+            Err(loss @ BackupFailure::Loss(_)) => Self::Loss(loss.text()),
+            Err(failure) => Self::Failed(failure.text()),
+        }
+    }
+}
+
 pub(super) struct Reporter<'a> {
     /// `None` if the result is reported nowhere.
     state_dir: Option<PathBuf>,
@@ -64,10 +84,9 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Without a result, it only says that backups are expected.
     pub(super) fn record(
         &self,
-        result: Option<&Result<SystemTime, BackupFailure>>,
+        outcome: Outcome,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
         let disk = self.context.world.disk();
@@ -83,18 +102,17 @@ impl<'a> Reporter<'a> {
 
         // A damaged report is replaced.
         let before = BackupReport::read(&*disk, directory).unwrap_or_default();
-        let is_accepted =
-            self.accepts_loss && self.blank.is_scheduled && matches!(result, Some(Ok(_)));
-        let kept = before.clone().map(|it| {
-            if is_accepted {
-                BackupReport { loss: None, ..it }
-            } else {
-                it
-            }
-        });
+        let mut kept = before.clone();
+        if let Some(kept) = &mut kept
+            && self.accepts_loss
+            && self.blank.is_scheduled
+            && matches!(outcome, Outcome::Created(_))
+        {
+            kept.loss = None;
+        }
 
         if let Some(report) =
-            next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
+            next_report(kept, &self.blank, outcome).filter(|report| before.as_ref() != Some(report))
             && let Err(error) = report.write(&*disk, directory)
         {
             writeln!(
@@ -113,12 +131,8 @@ impl<'a> Reporter<'a> {
 fn next_report(
     before: Option<BackupReport>,
     blank: &BackupReport,
-    result: Option<&Result<SystemTime, BackupFailure>>,
+    outcome: Outcome,
 ) -> Option<BackupReport> {
-    let has_failed = matches!(
-        result,
-        Some(Err(BackupFailure::NoState(_) | BackupFailure::Other(_)))
-    );
     let report = match before {
         Some(before) if before.to == blank.to => BackupReport {
             is_scheduled: before.is_scheduled || blank.is_scheduled,
@@ -132,24 +146,24 @@ fn next_report(
         }
         _ if blank.is_scheduled => blank.clone(),
         Some(before) if before.is_scheduled => return None,
-        _ if has_failed => return None,
+        _ if matches!(outcome, Outcome::Failed(_)) => return None,
         _ => blank.clone(),
     };
 
-    Some(match result {
-        None => report,
-        Some(Ok(made)) => BackupReport {
-            made: Some(unix_seconds(*made)),
+    Some(match outcome {
+        Outcome::Pending => report,
+        Outcome::Created(at) => BackupReport {
+            made: Some(unix_seconds(at)),
             failure: None,
             loss: None,
             ..report
         },
-        Some(Err(loss @ BackupFailure::Loss(_))) => BackupReport {
-            loss: Some(loss.text()),
+        Outcome::Loss(why) => BackupReport {
+            loss: Some(why),
             ..report
         },
-        Some(Err(failure)) => BackupReport {
-            failure: Some(failure.text()),
+        Outcome::Failed(why) => BackupReport {
+            failure: Some(why),
             ..report
         },
     })

@@ -15,6 +15,13 @@ use serde_json::{Map, Value};
 
 type ClaimMap = Map<String, Value>;
 
+/// What the issuer's endpoint for user info has said.
+enum UserInfo {
+    NotAsked,
+    Claims(ClaimMap),
+    Failed(GrantError),
+}
+
 impl LiveLogin {
     /// Adds the claims from the ID token and the UserInfo endpoint to the result of an OpenID
     /// Connect login. Fails unless all of them can be obtained.
@@ -25,25 +32,25 @@ impl LiveLogin {
         nonce: &str,
         outbound: &Outbound,
     ) -> Result<(), GrantError> {
-        let of_token = self.id_token_claims(answer, outbound).await?;
-        if of_token.get("nonce").is_none_or(|named| named != nonce) {
+        let token_claims = self.id_token_claims(answer, outbound).await?;
+        if token_claims.get("nonce").is_none_or(|named| named != nonce) {
             return Err(GrantError::Failed(not_accepted(
                 "`nonce` does not match this login",
             )));
         }
 
-        let subject = of_token["sub"].as_str().unwrap_or_default();
-        let of_info = self
-            .user_info(grant, subject, outbound)
-            .await
-            .transpose()
-            .map_err(|error| {
-                GrantError::Failed(format!(
+        let subject = token_claims["sub"].as_str().unwrap_or_default();
+        let info_claims = match self.user_info(grant, subject, outbound).await {
+            UserInfo::NotAsked => None,
+            UserInfo::Claims(claims) => Some(claims),
+            UserInfo::Failed(error) => {
+                return Err(GrantError::Failed(format!(
                     "{}; set `userinfo = false` to use only the ID token's claims",
                     error.into_text()
-                ))
-            })?;
-        self.add_all(grant, answer, of_token, of_info);
+                )));
+            }
+        };
+        self.add_all(grant, answer, token_claims, info_claims);
 
         Ok(())
     }
@@ -57,7 +64,7 @@ impl LiveLogin {
         subject: &str,
         outbound: &Outbound,
     ) -> Result<(), GrantError> {
-        let of_token = match self.id_token_claims(answer, outbound).await {
+        let token_claims = match self.id_token_claims(answer, outbound).await {
             Ok(claims) if claims["sub"] != subject => {
                 return Err(GrantError::Refused(not_accepted(
                     "`sub` does not match the session's user",
@@ -67,33 +74,35 @@ impl LiveLogin {
             claims => claims.map_err(GrantError::into_text),
         };
 
-        match (
-            of_token,
-            self.user_info(grant, subject, outbound).await.transpose(),
-        ) {
-            (Ok(of_token), Ok(of_info)) => self.add_all(grant, answer, of_token, of_info),
-            (Ok(of_token), Err(error)) => {
+        match (token_claims, self.user_info(grant, subject, outbound).await) {
+            (Ok(token_claims), UserInfo::NotAsked) => {
+                self.add_all(grant, answer, token_claims, None)
+            }
+            (Ok(token_claims), UserInfo::Claims(info_claims)) => {
+                self.add_all(grant, answer, token_claims, Some(info_claims))
+            }
+            (Ok(token_claims), UserInfo::Failed(error)) => {
                 grant.id_token = self.hint_for_logout(answer);
-                grant.part = Some(ClaimPart::IdToken(self.with_scope(of_token, answer)));
+                grant.part = Some(ClaimPart::IdToken(self.with_scope(token_claims, answer)));
                 grant.has_user_info_failed = true;
                 grant.remark = Some(format!(
                     "claims provided only by the UserInfo endpoint were not refreshed: {}",
                     error.into_text()
                 ));
             }
-            (Err(why), Ok(Some(of_info))) => {
-                grant.part = Some(ClaimPart::UserInfo(self.with_scope(of_info, answer)));
+            (Err(why), UserInfo::Claims(info_claims)) => {
+                grant.part = Some(ClaimPart::UserInfo(self.with_scope(info_claims, answer)));
                 grant.remark = Some(format!(
                     "claims provided only by the ID token were not refreshed: {why}"
                 ));
             }
-            (Err(why), Ok(None)) => {
+            (Err(why), UserInfo::NotAsked) => {
                 grant.remark = Some(format!(
                     "no claims were refreshed: {why} (no UserInfo endpoint is in use)"
                 ))
             }
-            (Err(_), Err(refused @ GrantError::Refused(_))) => return Err(refused),
-            (Err(why), Err(error)) => {
+            (Err(_), UserInfo::Failed(refused @ GrantError::Refused(_))) => return Err(refused),
+            (Err(why), UserInfo::Failed(error)) => {
                 grant.has_user_info_failed = true;
                 grant.remark = Some(format!(
                     "no claims were refreshed: {why} (the UserInfo request also failed: {})",
@@ -111,8 +120,8 @@ impl LiveLogin {
         &self,
         grant: &mut Grant,
         answer: &TokenAnswer,
-        of_token: ClaimMap,
-        of_info: Option<ClaimMap>,
+        token_claims: ClaimMap,
+        info_claims: Option<ClaimMap>,
     ) {
         let only = |own: &ClaimMap, other: &ClaimMap| {
             own.keys()
@@ -121,14 +130,20 @@ impl LiveLogin {
                 .collect()
         };
 
-        grant.origins = of_info.as_ref().map(|it| ClaimOrigins {
-            id_token: only(&of_token, it),
-            user_info: only(it, &of_token),
+        grant.origins = info_claims.as_ref().map(|it| ClaimOrigins {
+            id_token: only(&token_claims, it),
+            user_info: only(it, &token_claims),
         });
-        grant.claims = Some(self.with_scope(
-            of_info.into_iter().flatten().chain(of_token).collect(),
-            answer,
-        ));
+        grant.claims = Some(
+            self.with_scope(
+                info_claims
+                    .into_iter()
+                    .flatten()
+                    .chain(token_claims)
+                    .collect(),
+                answer,
+            ),
+        );
         grant.id_token = self.hint_for_logout(answer);
     }
 
@@ -198,23 +213,23 @@ impl LiveLogin {
         Ok(claims)
     }
 
-    /// Fetches the user's claims from the user info endpoint. Returns `None` if that endpoint is
-    /// not asked.
-    async fn user_info(
-        &self,
-        grant: &Grant,
-        subject: &str,
-        outbound: &Outbound,
-    ) -> Option<Result<ClaimMap, GrantError>> {
+    async fn user_info(&self, grant: &Grant, subject: &str, outbound: &Outbound) -> UserInfo {
         if !self.policy.asks_userinfo || grant.access_token.is_empty() {
-            return None;
+            return UserInfo::NotAsked;
         }
 
-        let url = self.endpoints(outbound).await.ok()?.userinfo.clone()?;
-        Some(
-            self.ask_user_info(&url, &grant.access_token, subject, outbound)
-                .await,
-        )
+        let endpoints = self.endpoints(outbound).await.ok();
+        let Some(url) = endpoints.and_then(|endpoints| endpoints.userinfo.clone()) else {
+            return UserInfo::NotAsked;
+        };
+
+        match self
+            .ask_user_info(&url, &grant.access_token, subject, outbound)
+            .await
+        {
+            Ok(claims) => UserInfo::Claims(claims),
+            Err(error) => UserInfo::Failed(error),
+        }
     }
 
     async fn ask_user_info(

@@ -34,6 +34,14 @@ pub fn decode_form(text: &str) -> impl Iterator<Item = u8> {
     })
 }
 
+/// Returns the names and values of a query or form as they are written. `form_urlencoded` only
+/// returns them decoded, with U+FFFD in place of what is not UTF-8.
+#[inline]
+pub fn query_pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = query.split('&').filter(|pair| !pair.is_empty());
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
 /// Escapes all but letters, digits and `-._~`.
 pub fn encode(text: &str) -> String {
     encode_bytes(text.as_bytes())

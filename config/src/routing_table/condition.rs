@@ -116,11 +116,7 @@ impl<'a> RequestValue<'a> {
 /// Returns the values of a query parameter. Names are decoded before they are compared, so `a%62c`
 /// equals `abc`.
 fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = RequestValue<'a>> {
-    query
-        .split('&')
-        .filter(|pair| !pair.is_empty())
-        .filter_map(move |pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            crate::is_named(|| decode_form(key), name).then_some(RequestValue::Parameter(value))
-        })
+    crate::percent::query_pairs(query).filter_map(move |(key, value)| {
+        crate::is_named(|| decode_form(key), name).then_some(RequestValue::Parameter(value))
+    })
 }

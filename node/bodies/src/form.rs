@@ -1,10 +1,7 @@
 //! Validates a form body against the schema of its OpenAPI operation. As with parameters, it passes
 //! if any one interpretation is valid.
 
-use crate::{
-    parameters::plain,
-    reading::{Reading, Typing, brackets},
-};
+use crate::reading::{Reading, Typing, brackets};
 use config::{ApiForm, BodySchema, SchemaViolation};
 use memchr::memmem;
 
@@ -16,13 +13,9 @@ pub(super) type FormFields = Vec<(String, String)>;
 
 pub(super) fn of_urlencoded(body: &[u8]) -> FormFields {
     let text = String::from_utf8_lossy(body);
-    let pairs = text
-        .trim_end_matches(['\r', '\n'])
-        .split('&')
-        .filter(|pair| !pair.is_empty());
-    pairs
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-        .map(|(name, value)| (plain(name), plain(value)))
+    let text = text.trim_end_matches(['\r', '\n']);
+    form_urlencoded::parse(text.as_bytes())
+        .into_owned()
         .collect()
 }
 

@@ -26,10 +26,7 @@ pub enum Sent<'s> {
 
 impl<'q> QueryPairs<'q> {
     pub fn of(query: &'q str) -> Self {
-        let pairs = query
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let pairs = config::percent::query_pairs(query);
         Self(pairs.map(|(name, value)| (plain(name), value)).collect())
     }
 

@@ -87,12 +87,7 @@ pub fn of_form(text: &str, encoding: &'static Encoding) -> Option<Value> {
     };
 
     let (mut fields, mut positions) = (Vec::<(String, bool, Vec<Value>)>::new(), HashMap::new());
-    for pair in text
-        .trim_end_matches(['\r', '\n'])
-        .split('&')
-        .filter(|pair| !pair.is_empty())
-    {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for (name, value) in config::percent::query_pairs(text.trim_end_matches(['\r', '\n'])) {
         let (name, value) = (decode(name)?, decode(value)?);
         let bare = name.strip_suffix("[]").unwrap_or(&name);
         let position = *positions.entry(bare.to_string()).or_insert_with(|| {

@@ -4,6 +4,10 @@
 //! together with the records that it leads to. Nothing is cached here; callers decide how long they
 //! use a response. A response is accepted only if it comes from the server's address and has the
 //! query's ID and question. ID and port are random.
+//!
+//! `hickory-resolver` 0.26 would remove endpoints in an outage: if a name of the search list gets
+//! SERVFAIL and the last one does not exist, it reports "no such name". It also looks in the hosts
+//! file only for the first name of that list.
 
 mod resolver_config;
 

@@ -79,8 +79,7 @@ fn configured_address(context: &CliContext) -> Option<HostAddress> {
 /// The lines of `[admin]` and of the tables inside it. `None` if there are none.
 fn admin_table(text: &str) -> Option<String> {
     let mut is_inside = false;
-    let lines = text
-        .trim_start_matches('\u{feff}')
+    let lines = config::strip_bom(text)
         .split_inclusive('\n')
         .filter(|line| {
             if let Some(header) = line.trim_start().strip_prefix('[') {

@@ -2,8 +2,7 @@
 //! passed as arguments, because other users of the machine can see those.
 
 use super::{CliError, Terminal};
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal, Read};
 
 /// The most bytes of a password that are read. Passwords are shorter.
 const LENGTH_MAX: u64 = 4_096;
@@ -42,12 +41,7 @@ pub(super) fn read_password(name: &str, terminal: &mut Terminal<'_>) -> Result<S
 fn read_hidden(prompt: &str, terminal: &mut Terminal<'_>) -> Result<String, CliError> {
     write!(terminal.err, "{prompt}")?;
     terminal.err.flush()?;
-    let mut text = String::new();
-    let hidden = HiddenInput::new().map_err(|error| unreadable(&error))?;
-    let read = io::stdin().lock().take(LENGTH_MAX).read_line(&mut text);
-    drop(hidden);
-    read.map_err(|error| unreadable(&error))?;
-    Ok(without_line_end(text))
+    rpassword::read_password().map_err(|error| unreadable(&error))
 }
 
 fn unreadable(error: &io::Error) -> CliError {
@@ -63,29 +57,6 @@ fn without_line_end(mut text: String) -> String {
         .map(|line| line.strip_suffix('\r').unwrap_or(line).len());
     text.truncate(line.unwrap_or(text.len()));
     text
-}
-
-/// Until it is dropped, the terminal does not show what is typed, except for the end of the line.
-struct HiddenInput(Termios);
-
-impl HiddenInput {
-    fn new() -> io::Result<Self> {
-        let before = tcgetattr(io::stdin())?;
-        let mut hidden = before.clone();
-        hidden.local_modes.remove(LocalModes::ECHO);
-        hidden.local_modes.insert(LocalModes::ECHONL);
-
-        // Typing ahead is dropped, because it was shown.
-        tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for HiddenInput {
-    fn drop(&mut self) {
-        // If this fails, the terminal is gone.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
 }
 
 #[cfg(test)]

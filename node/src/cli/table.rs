@@ -1,29 +1,21 @@
 //! Formats tables as text. Their headings are in lower case.
 
+use std::io::Write as _;
+use tabwriter::TabWriter;
+
 /// Aligns the columns. All rows need as many cells as the first one.
 pub(super) fn aligned<R: AsRef<[String]>>(rows: &[R]) -> String {
-    let columns = rows.first().map_or(0, |row| row.as_ref().len());
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row.as_ref()[column].chars().count())
-            .max()
-            .unwrap_or_default()
-    };
-
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut out = String::new();
+    let mut table = TabWriter::new(Vec::new()).minwidth(0);
     for row in rows {
-        let cells: Vec<String> = row
-            .as_ref()
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"))
-            .collect();
-        out += cells.join("  ").trim_end();
-        out.push('\n');
+        writeln!(table, "{}", row.as_ref().join("\t")).expect("memory takes every write");
     }
 
-    out
+    let table = table.into_inner().expect("memory takes every write");
+    let table = String::from_utf8_lossy(&table);
+    table
+        .lines()
+        .flat_map(|line| [line.trim_end(), "\n"])
+        .collect()
 }
 
 /// Writes control characters as escapes, for text that callers or other nodes have chosen.

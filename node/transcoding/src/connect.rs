@@ -16,7 +16,6 @@ use crate::{
     json_reader::{self, Target},
     message_coding::MessageCoding,
     path_template::{Escapes, percent_decoded},
-    url_fields::parameters,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
@@ -124,7 +123,7 @@ fn strip_prefix<'t>(text: &'t str, prefix: &str) -> Option<&'t str> {
 }
 
 fn parameter<'q>(query: &'q str, wanted: &str) -> Option<&'q str> {
-    parameters(query)
+    config::percent::query_pairs(query)
         .find(|(name, _)| *name == wanted)
         .map(|(_, value)| value)
 }

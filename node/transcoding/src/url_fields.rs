@@ -74,7 +74,7 @@ impl GrpcCall {
     fn append_query(&self, query: &str, fields: &mut UrlFields) -> Result<(), CallRefusal> {
         let input = self.binding.method.input();
         let mut choices = Choices::default();
-        for (name, value) in parameters(query) {
+        for (name, value) in config::percent::query_pairs(query) {
             if matches!(self.binding.body, BoundBody::Message) {
                 if percent_decoded(name, Escapes::Form)
                     .map_or(self.ignores_unknown(), |name| self.may_be_unknown(&name))
@@ -318,12 +318,4 @@ impl Choices {
 
         Ok(())
     }
-}
-
-/// The parameters of a query as they are written.
-pub(super) fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query
-        .split('&')
-        .filter(|parameter| !parameter.is_empty())
-        .map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")))
 }

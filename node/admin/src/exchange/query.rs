@@ -1,13 +1,15 @@
 //! Parses the query parameters of admin API requests. An unknown parameter is refused.
+//!
+//! `serde_urlencoded` would read the plus in `key=a+b@example.com` as a space, and its errors do not
+//! name the parameter whose value is wrong.
 
 use super::{
     error::AdminError,
     filters::{EventFilter, RequestFilter},
 };
-use config::percent::decode_strictly;
+use config::percent::{decode_strictly, query_pairs};
 use http::Uri;
-use std::collections::BTreeSet;
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 use strum::VariantNames;
 use telemetry::events::EventKind;
 
@@ -17,7 +19,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const NAMES_MAX: usize = 100;
 
-pub(crate) const REQUEST_PARAMETERS: &[&str] = &[
+const PAGING: [&str; 2] = ["limit", "cursor"];
+
+pub(crate) const REQUEST_PARAMETERS: [&str; 12] = [
     "id", "route", "service", "listener", "provider", "status", "client", "endpoint", "reason",
     "kind", "after", "limit",
 ];
@@ -100,6 +104,15 @@ impl PageRequest {
     pub(crate) const LIMIT: usize = 50;
     pub(crate) const LIMIT_MAX: usize = 500;
 
+    fn parse(limit: Option<String>, cursor: Option<String>) -> Result<Self, AdminError> {
+        let invalid = || refused("invalid `cursor`: use `next` from the previous page".into());
+        let after = cursor.map(|cursor| decode_cursor(&cursor).ok_or_else(invalid));
+        Ok(Self {
+            limit: count("limit", limit, Self::LIMIT_MAX)?.unwrap_or(Self::LIMIT),
+            after: after.transpose()?,
+        })
+    }
+
     /// The cursor of the page that starts after this id. It is opaque to callers.
     pub(crate) fn encode_cursor(after: &str) -> String {
         hex::encode(after)
@@ -122,62 +135,81 @@ impl<'a> AdminQuery<'a> {
         }
     }
 
-    pub(crate) fn page(self) -> Result<PageRequest, AdminError> {
-        let mut page = PageParameters::default();
+    /// Returns the decoded values of these parameters. Any other is an error, and so is a repeated
+    /// one.
+    pub(crate) fn values<const N: usize>(
+        self,
+        names: [&str; N],
+    ) -> Result<[Option<String>; N], AdminError> {
+        let mut values = [const { None }; N];
         for (name, value) in self.pairs() {
-            if !page.accept(name, value)? {
-                return Err(unknown(name, "`limit` or `cursor`"));
-            }
-        }
-
-        Ok(page.read())
-    }
-
-    /// Parses the paging and filter parameters of a list. `known` says which of `search` and
-    /// `service` it takes.
-    pub(crate) fn list(self, known: &[&str]) -> Result<(PageRequest, ListFilter), AdminError> {
-        let (mut page, mut filter) = (PageParameters::default(), ListFilter::default());
-        for (name, value) in self.pairs() {
-            let decoded = || decode_strictly(value).ok_or(AdminError::Encoding);
-            let twice = match Some(name).filter(|name| known.contains(name)) {
-                Some("search") => filter.search.replace(decoded()?.to_lowercase()).is_some(),
-                Some("service") => filter.service.replace(decoded()?).is_some(),
-                Some("names") => filter.names.replace(names_in(value)?).is_some(),
-                _ if page.accept(name, value)? => continue,
-                _ => {
-                    return Err(unknown(
-                        name,
-                        &format!("`{}`, `limit` or `cursor`", known.join("`, `")),
-                    ));
-                }
+            let Some(at) = names.iter().position(|known| *known == name) else {
+                return Err(unknown(name, &alternatives(&names)));
             };
 
-            if twice {
+            let value = decode_strictly(value).ok_or(AdminError::Encoding)?;
+            if values[at].replace(value).is_some() {
                 return Err(refused(format!("duplicate query parameter `{name}`")));
             }
-            filter.written += &format!("{name}={value}&");
         }
 
-        Ok((page.read(), filter))
+        Ok(values)
+    }
+
+    /// Like [`Self::values`], but an empty value is an error too.
+    fn filled_values<const N: usize>(
+        self,
+        names: [&str; N],
+    ) -> Result<[Option<String>; N], AdminError> {
+        let values = self.values(names)?;
+        match values.iter().position(|value| value.as_deref() == Some("")) {
+            Some(at) => Err(refused(format!(
+                "`{}` requires a non-empty, percent-encoded value",
+                names[at]
+            ))),
+            None => Ok(values),
+        }
+    }
+
+    /// Returns the other parameters as they were sent, each with an ampersand after it.
+    pub(crate) fn written_without(self, left_out: &[&str]) -> String {
+        let kept = self.pairs().filter(|(name, _)| !left_out.contains(name));
+        kept.map(|(name, value)| format!("{name}={value}&"))
+            .collect()
+    }
+
+    pub(crate) fn page(self) -> Result<PageRequest, AdminError> {
+        let [limit, cursor] = self.values(PAGING)?;
+        PageRequest::parse(limit, cursor)
+    }
+
+    /// Parses the paging and filter parameters of a list. `known` says which of `search`, `service`
+    /// and `names` it takes.
+    pub(crate) fn list(self, known: &[&str]) -> Result<(PageRequest, ListFilter), AdminError> {
+        let known = [known, &PAGING].concat();
+        if let Some((name, _)) = self.pairs().find(|(name, _)| !known.contains(name)) {
+            return Err(unknown(name, &alternatives(&known)));
+        }
+
+        let [search, service, names, limit, cursor] =
+            self.values(["search", "service", "names", "limit", "cursor"])?;
+        let filter = ListFilter {
+            search: search.map(|search| search.to_lowercase()),
+            service,
+            names: names.as_deref().map(names_in).transpose()?,
+            written: self.written_without(&PAGING),
+        };
+        Ok((PageRequest::parse(limit, cursor)?, filter))
     }
 
     /// Parses the names of subjects, and for how many minutes their requests are wanted.
     pub(crate) fn recent_outcomes(self) -> Result<(BTreeSet<String>, usize), AdminError> {
-        let (mut names, mut minutes) = (BTreeSet::new(), 30);
-        for (name, value) in self.pairs() {
-            match (name, value.parse()) {
-                ("names", _) => names = names_in(value)?,
-                ("minutes", Ok(count @ 1..=60)) => minutes = count,
-                ("minutes", _) => {
-                    return Err(refused(
-                        "`minutes` must be an integer between 1 and 60".to_string(),
-                    ));
-                }
-                _ => return Err(unknown(name, "`names` or `minutes`")),
-            }
-        }
-
-        Ok((names, minutes))
+        let [names, minutes] = self.values(["names", "minutes"])?;
+        let names = names.as_deref().map(names_in).transpose()?;
+        Ok((
+            names.unwrap_or_default(),
+            count("minutes", minutes, 60)?.unwrap_or(30),
+        ))
     }
 
     /// Parses a query whose only parameter is the boolean `flag`, which defaults to false.
@@ -191,286 +223,159 @@ impl<'a> AdminQuery<'a> {
     }
 
     pub(crate) fn actors(self) -> Result<(PageRequest, ActorFilter), AdminError> {
-        let (mut page, mut filter) = (PageParameters::default(), ActorFilter::default());
-        for (name, value) in self.pairs() {
-            let decoded = || {
-                decode_strictly(value)
-                    .filter(|value| !value.is_empty())
-                    .ok_or_else(|| {
-                        refused(format!(
-                            "`{name}` requires a non-empty, percent-encoded value"
-                        ))
-                    })
-            };
+        let [depth, under, kind, limit, cursor] =
+            self.filled_values(["depth", "under", "kind", "limit", "cursor"])?;
+        let depth = depth.map(|depth| depth.parse()).transpose().map_err(|_| {
+            refused("`depth` must be a non-negative integer (levels below the root)".into())
+        })?;
 
-            let twice = match name {
-                "depth" => {
-                    let depth = value.parse().map_err(|_| {
-                        refused(
-                            "`depth` must be a non-negative integer (levels below the root)".into(),
-                        )
-                    })?;
-                    filter.depth.replace(depth).is_some()
-                }
-                "under" => filter.under.replace(decoded()?).is_some(),
-                "kind" => filter.kind.replace(decoded()?).is_some(),
-                _ if page.accept(name, value)? => continue,
-                _ => {
-                    return Err(unknown(
-                        name,
-                        "`depth`, `under`, `kind`, `limit` or `cursor`",
-                    ));
-                }
-            };
-
-            if twice {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
-            }
-            filter.written += &format!("&{name}={value}");
-        }
-
-        Ok((page.read(), filter))
+        let filter = ActorFilter {
+            depth,
+            under,
+            kind,
+            written: self.written_without(&PAGING),
+        };
+        Ok((PageRequest::parse(limit, cursor)?, filter))
     }
 
     /// Parses the query parameters that filter the list of recent requests.
     pub(crate) fn requests(self) -> Result<RequestFilter, AdminError> {
-        let (mut page, mut filter) = (PageParameters::default(), RequestFilter::default());
-        for (name, value) in self.pairs() {
-            let value = decode_strictly(value).filter(|value| !value.is_empty());
-            let value = value.ok_or_else(|| {
-                refused(format!(
-                    "`{}` requires a non-empty, percent-encoded value",
-                    shortened(name)
-                ))
-            })?;
+        let [
+            id,
+            route,
+            service,
+            listener,
+            provider,
+            status,
+            client,
+            endpoint,
+            reason,
+            kind,
+            after,
+            limit,
+        ] = self.filled_values(REQUEST_PARAMETERS)?;
 
-            let wanted = match name {
-                "id" => &mut filter.id,
-                "route" => &mut filter.route,
-                "service" => &mut filter.service,
-                "listener" => &mut filter.listener,
-                "provider" => &mut filter.provider,
-                "client" => &mut filter.client,
-                "endpoint" => &mut filter.endpoint,
-                "reason" => &mut filter.reason,
-                "after" => &mut filter.after,
-                "status" if !RequestFilter::is_status(&value) => {
-                    return Err(refused(
-                        "`status` must be a status code or a class such as `5xx`".into(),
-                    ));
-                }
-                "status" => &mut filter.status,
-                "kind" if !RequestFilter::is_kind(&value) => {
-                    return Err(refused(
-                        "`kind` must be `failed`, `refused`, `slow`, `retried` or `sampled`".into(),
-                    ));
-                }
-                "kind" => &mut filter.kind,
-                "limit" if page.accept(name, &value)? => continue,
-                _ => {
-                    return Err(unknown(
-                        name,
-                        &format!("one of `{}`", REQUEST_PARAMETERS.join("`, `")),
-                    ));
-                }
-            };
-
-            if wanted.replace(value).is_some() {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
-            }
+        if status
+            .as_ref()
+            .is_some_and(|status| !RequestFilter::is_status(status))
+        {
+            return Err(refused(
+                "`status` must be a status code or a class such as `5xx`".into(),
+            ));
+        }
+        if kind
+            .as_ref()
+            .is_some_and(|kind| !RequestFilter::is_kind(kind))
+        {
+            return Err(refused(
+                "`kind` must be `failed`, `refused`, `slow`, `retried` or `sampled`".into(),
+            ));
         }
 
-        filter.limit = page.read().limit;
-        Ok(filter)
+        let limit = PageRequest::parse(limit, None)?.limit;
+        Ok(RequestFilter {
+            id,
+            route,
+            service,
+            listener,
+            provider,
+            status,
+            client,
+            endpoint,
+            reason,
+            kind,
+            after,
+            limit,
+            ..RequestFilter::default()
+        })
     }
 
-    /// Parses the query parameters that select events: `kind`, `node`, `since` and `limit`.
     pub(crate) fn events(self) -> Result<EventFilter, AdminError> {
-        let (mut page, mut filter) = (PageParameters::default(), EventFilter::default());
-        for (name, value) in self.pairs() {
-            let value = decode_strictly(value).filter(|value| !value.is_empty());
-            let value = value.ok_or_else(|| {
-                refused(format!(
-                    "`{}` requires a non-empty, percent-encoded value",
-                    shortened(name)
-                ))
-            })?;
+        let [kind, node, since, limit] = self.filled_values(["kind", "node", "since", "limit"])?;
 
-            let twice = match name {
-                "kind" => {
-                    let known = || {
-                        refused(format!(
-                            "`kind` must be one of {}",
-                            EventKind::VARIANTS.join(", ")
-                        ))
-                    };
+        let unknown_kind = || {
+            refused(format!(
+                "`kind` must be one of {}",
+                EventKind::VARIANTS.join(", ")
+            ))
+        };
+        let kind = kind.map(|kind| EventKind::of(&kind).ok_or_else(unknown_kind));
+        let since = since
+            .map(|since| config::parse_duration(&since))
+            .transpose();
 
-                    filter
-                        .kind
-                        .replace(EventKind::of(&value).ok_or_else(known)?)
-                        .is_some()
-                }
-                "since" => {
-                    let since = config::parse_duration(&value)
-                        .map_err(|_| refused("`since` must be a duration such as `10m`".into()))?;
-                    filter.since.replace(since).is_some()
-                }
-                "node" => filter.node.replace(value).is_some(),
-                "limit" if page.accept(name, &value)? => continue,
-                _ => return Err(unknown(name, "`kind`, `node`, `since` or `limit`")),
-            };
-
-            if twice {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
-            }
-        }
-
-        filter.limit = page.read().limit;
-        Ok(filter)
+        Ok(EventFilter {
+            kind: kind.transpose()?,
+            node,
+            since: since.map_err(|_| refused("`since` must be a duration such as `10m`".into()))?,
+            limit: PageRequest::parse(limit, None)?.limit,
+        })
     }
 
     /// Parses a query whose only parameter is `top`, a number of items from 1 to `most`.
     pub(crate) fn top(self, most: usize) -> Result<usize, AdminError> {
-        let mut count = None;
-        for (name, value) in self.pairs() {
-            if name != "top" {
-                return Err(unknown(name, "`top`"));
-            }
-
-            let wanted = value
-                .parse()
-                .ok()
-                .filter(|wanted| (1..=most).contains(wanted));
-
-            if count
-                .replace(wanted.ok_or_else(|| {
-                    refused(format!("`top` must be an integer between 1 and {most}"))
-                })?)
-                .is_some()
-            {
-                return Err(refused("duplicate query parameter `top`".into()));
-            }
-        }
-
-        Ok(count.unwrap_or(most))
+        let [top] = self.values(["top"])?;
+        Ok(count("top", top, most)?.unwrap_or(most))
     }
 
     pub(crate) fn usage(self) -> Result<(String, Vec<String>), AdminError> {
         limit_key_parameters(self.pairs())
     }
 
-    /// Parses the query for a list of API keys: the paging parameters, and the filters `client` and
-    /// `source`.
     pub(crate) fn keys(self) -> Result<(PageRequest, KeyFilter), AdminError> {
-        let (mut page, mut filter) = (PageParameters::default(), KeyFilter::default());
-        for (name, value) in self.pairs() {
-            let wanted = match name {
-                "client" => &mut filter.client,
-                "source" => &mut filter.source,
-                _ if page.accept(name, value)? => continue,
-                _ => {
-                    return Err(unknown(name, "`client`, `source`, `limit` or `cursor`"));
-                }
-            };
-
-            if wanted
-                .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
-                .is_some()
-            {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
-            }
-
-            filter.written += &format!("{name}={value}&");
-        }
-
-        Ok((page.read(), filter))
+        let [client, source, limit, cursor] =
+            self.values(["client", "source", "limit", "cursor"])?;
+        let filter = KeyFilter {
+            client,
+            source,
+            written: self.written_without(&PAGING),
+        };
+        Ok((PageRequest::parse(limit, cursor)?, filter))
     }
 
     pub(crate) fn wait(self) -> Result<Option<ReplicationWait>, AdminError> {
-        let (mut region, mut within) = (None, None);
-        for (name, value) in self.pairs() {
-            let twice = match (name, value) {
-                ("wait", "region") => region.replace(true).is_some(),
-                ("wait", "cluster") => region.replace(false).is_some(),
-                ("wait", _) => return Err(refused("`wait` must be `region` or `cluster`".into())),
-                ("timeout", _) => {
-                    let span = config::parse_duration(value)
-                        .ok()
-                        .filter(|span| *span <= WAIT_MAX);
-                    within
-                        .replace(span.ok_or_else(|| {
-                            refused("`timeout` must be a duration of at most 60s".into())
-                        })?)
-                        .is_some()
-                }
-                _ => return Err(unknown(name, "`wait` or `timeout`")),
-            };
-
-            if twice {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
+        let [wait, timeout] = self.values(["wait", "timeout"])?;
+        let within = match timeout.as_deref().map(config::parse_duration) {
+            None => WAIT,
+            Some(Ok(within)) if within <= WAIT_MAX => within,
+            Some(_) => {
+                return Err(refused(
+                    "`timeout` must be a duration of at most 60s".into(),
+                ));
             }
-        }
+        };
 
-        Ok(region.map(|region| ReplicationWait {
-            region,
-            within: within.unwrap_or(WAIT),
-        }))
+        let region = match wait.as_deref() {
+            None => return Ok(None),
+            Some("region") => true,
+            Some("cluster") => false,
+            Some(_) => return Err(refused("`wait` must be `region` or `cluster`".into())),
+        };
+        Ok(Some(ReplicationWait { region, within }))
     }
 
     pub(crate) fn pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.0
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        query_pairs(self.0)
     }
 }
 
-/// Collects the paging parameters of a query, `limit` and `cursor`, while it is parsed.
-#[derive(Default)]
-struct PageParameters {
-    limit: Option<usize>,
-    after: Option<String>,
+/// Parses a parameter that is a number from 1 to `most`.
+fn count(name: &str, value: Option<String>, most: usize) -> Result<Option<usize>, AdminError> {
+    match value.map(|value| value.parse()) {
+        None => Ok(None),
+        Some(Ok(count)) if (1..=most).contains(&count) => Ok(Some(count)),
+        Some(_) => Err(refused(format!(
+            "`{name}` must be an integer between 1 and {most}"
+        ))),
+    }
 }
 
-impl PageParameters {
-    /// Stores the value of a query parameter if it is `limit` or `cursor`, and returns whether it
-    /// is. Fails for an invalid or repeated one.
-    fn accept(&mut self, name: &str, value: &str) -> Result<bool, AdminError> {
-        let twice = match name {
-            "limit" => match value.parse() {
-                Ok(count) if (1..=PageRequest::LIMIT_MAX).contains(&count) => {
-                    self.limit.replace(count).is_some()
-                }
-                _ => {
-                    return Err(refused(format!(
-                        "`limit` must be an integer between 1 and {}",
-                        PageRequest::LIMIT_MAX
-                    )));
-                }
-            },
-            "cursor" => match decode_cursor(value) {
-                Some(id) => self.after.replace(id).is_some(),
-                None => {
-                    return Err(refused(
-                        "invalid `cursor`: use `next` from the previous page".into(),
-                    ));
-                }
-            },
-            _ => return Ok(false),
-        };
-
-        if twice {
-            Err(refused(format!("duplicate query parameter `{name}`")))
-        } else {
-            Ok(true)
+fn alternatives(names: &[&str]) -> String {
+    match names {
+        [others @ .., last] if !others.is_empty() => {
+            format!("`{}` or `{last}`", others.join("`, `"))
         }
-    }
-
-    fn read(self) -> PageRequest {
-        PageRequest {
-            limit: self.limit.unwrap_or(PageRequest::LIMIT),
-            after: self.after,
-        }
+        _ => format!("`{}`", names.concat()),
     }
 }
 
@@ -530,8 +435,7 @@ pub(crate) fn limit_key_parameters<'a>(
     ))
 }
 
-fn names_in(value: &str) -> Result<BTreeSet<String>, AdminError> {
-    let text = decode_strictly(value).ok_or(AdminError::Encoding)?;
+fn names_in(text: &str) -> Result<BTreeSet<String>, AdminError> {
     if text.split(',').count() > NAMES_MAX {
         return Err(refused(format!(
             "`names` must contain at most {NAMES_MAX} names"

@@ -84,7 +84,7 @@ impl AdminRequest<'_> {
         Ok(Reply::page(
             items,
             last.as_deref(),
-            &format!("/v1/actors?limit={}{}", page.limit, filter.written),
+            &format!("/v1/actors?{}limit={}", filter.written, page.limit),
         ))
     }
 

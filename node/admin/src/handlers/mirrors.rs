@@ -5,7 +5,6 @@ use crate::{
     analysis::member_answers::read_answers,
     exchange::{
         error::AdminError,
-        query,
         reply::{AdminResult, Reply},
         request::AdminRequest,
     },
@@ -39,15 +38,8 @@ impl AdminRequest<'_> {
     }
 
     fn mirrored_route(&self) -> Result<Option<String>, AdminError> {
-        self.query
-            .pairs()
-            .try_fold(None, |_, (name, value)| match name {
-                "route" => Ok(Some(
-                    String::from_utf8_lossy(&config::percent::decode(value.as_bytes()))
-                        .into_owned(),
-                )),
-                _ => Err(query::unknown(name, "`route`")),
-            })
+        let [route] = self.query.values(["route"])?;
+        Ok(route)
     }
 }
 

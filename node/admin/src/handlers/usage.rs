@@ -3,8 +3,7 @@
 
 use crate::{
     exchange::{
-        error::AdminError,
-        query::{refused, unknown},
+        query::refused,
         reply::{AdminResult, Reply},
         request::AdminRequest,
     },
@@ -13,7 +12,6 @@ use crate::{
 use api::usage::UsageTable;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use config::percent::decode_strictly;
 use http::{HeaderValue, Response, header};
 use usage::{
     QueryParameters, UsageQuery,
@@ -34,47 +32,38 @@ pub(crate) struct UsageQuestion {
 
 impl AdminRequest<'_> {
     pub(crate) fn usage_report(self) -> AdminResult<UsageTable> {
-        let mut question = UsageQuestion {
-            parameters: QueryParameters::default(),
-            cursor: None,
-            format: None,
-            written: String::new(),
+        let [
+            client,
+            route,
+            by,
+            since,
+            until,
+            month,
+            top,
+            order,
+            format,
+            limit,
+            cursor,
+        ] = self.query.values([
+            "client", "route", "by", "since", "until", "month", "top", "order", "format", "limit",
+            "cursor",
+        ])?;
+        let question = UsageQuestion {
+            parameters: QueryParameters {
+                client,
+                route,
+                by,
+                since,
+                until,
+                month,
+                top,
+                order,
+                limit,
+            },
+            cursor,
+            format,
+            written: self.query.written_without(&["cursor"]),
         };
-
-        for (name, value) in self.query.pairs() {
-            let parameters = &mut question.parameters;
-            let wanted = match name {
-                "client" => &mut parameters.client,
-                "route" => &mut parameters.route,
-                "by" => &mut parameters.by,
-                "since" => &mut parameters.since,
-                "until" => &mut parameters.until,
-                "month" => &mut parameters.month,
-                "top" => &mut parameters.top,
-                "order" => &mut parameters.order,
-                "limit" => &mut parameters.limit,
-                "cursor" => &mut question.cursor,
-                "format" => &mut question.format,
-                _ => {
-                    return Err(unknown(
-                        name,
-                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, \
-                         `format`, `limit` or `cursor`",
-                    ));
-                }
-            };
-
-            if wanted
-                .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
-                .is_some()
-            {
-                return Err(refused(format!("duplicate query parameter `{name}`")));
-            }
-
-            if name != "cursor" {
-                question.written += &format!("{name}={value}&");
-            }
-        }
 
         if question
             .format

@@ -85,7 +85,7 @@ pub fn remove_public_keys(
 /// Validates public keys in PEM or JWKS, and returns the string to store. The error says what is
 /// wrong and quotes nothing.
 fn check(text: &str) -> Result<Arc<str>, String> {
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = config::strip_bom(text).trim();
     let wrong = |why: &str| {
         format!("invalid `public_keys` (expected a PEM public key, PEM certificate or JWKS): {why}")
     };

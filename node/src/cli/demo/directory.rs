@@ -4,19 +4,15 @@
 use crate::cli::{CliContext, CliError, Exit, error};
 use cluster::World;
 use std::{
-    fs::{DirBuilder, File, remove_dir_all},
+    fs::{File, Permissions},
     io,
-    os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
+    os::unix::fs::PermissionsExt,
+    path::Path,
 };
-
-/// How many times removing the directory is tried: a node that has not quite ended may still add a
-/// file.
-const REMOVE_ATTEMPTS: usize = 3;
 
 /// The demo's temporary directory, which only its user can read. It is removed when this is
 /// dropped.
-pub(super) struct DemoDirectory(PathBuf);
+pub(super) struct DemoDirectory(tempfile::TempDir);
 
 impl DemoDirectory {
     pub(super) fn create(context: &CliContext) -> Result<Self, CliError> {
@@ -26,25 +22,22 @@ impl DemoDirectory {
             .filter(|parent| !parent.is_empty())
             .map_or("/tmp", String::as_str);
 
-        let path = Path::new(parent).join(format!(
-            "shoal-demo-{:08x}",
-            context.world.random_u64() as u32
-        ));
-        let path = std::path::absolute(&path).map_err(|error| not_written(&path, &error))?;
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&path)
-            .map_err(|error| not_written(&path, &error))?;
+        let directory = tempfile::Builder::new()
+            .prefix("shoal-demo-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent);
 
-        Ok(Self(path))
+        Ok(Self(
+            directory.map_err(|error| not_written(Path::new(parent), &error))?,
+        ))
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 
     pub(super) fn write(&self, world: &dyn World, name: &str, text: &str) -> Result<(), CliError> {
-        let path = self.0.join(name);
+        let path = self.path().join(name);
         world
             .disk()
             .replace(&path, text.as_bytes())
@@ -53,11 +46,11 @@ impl DemoDirectory {
 
     /// Returns the path of a file in the demo's directory, quoted as one word for a shell.
     pub(super) fn shell_word(&self, name: &str) -> String {
-        shell_word(&self.0.join(name))
+        shell_word(&self.path().join(name))
     }
 
     pub(super) fn create_file(&self, name: &str) -> Result<File, CliError> {
-        let path = self.0.join(name);
+        let path = self.path().join(name);
         File::create(&path).map_err(|error| not_written(&path, &error))
     }
 }
@@ -71,12 +64,6 @@ pub(super) fn shell_word(path: &Path) -> String {
         path
     } else {
         format!("'{}'", path.replace('\'', r"'\''"))
-    }
-}
-
-impl Drop for DemoDirectory {
-    fn drop(&mut self) {
-        let _ = (0..REMOVE_ATTEMPTS).any(|_| remove_dir_all(&self.0).is_ok());
     }
 }
 

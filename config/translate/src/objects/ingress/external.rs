@@ -195,10 +195,7 @@ pub(crate) fn login_address(resolved: &str, parameter: &str) -> String {
         return format!("{login}?{parameter}={{url}}");
     };
 
-    let has_parameter = query
-        .split('&')
-        .any(|pair| pair.split('=').next() == Some(parameter));
-    if has_parameter {
+    if config::percent::query_pairs(query).any(|(name, _)| name == parameter) {
         login
     } else {
         format!("{login}&{parameter}={{url}}")

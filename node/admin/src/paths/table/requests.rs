@@ -13,7 +13,7 @@ pub(super) fn paths() -> Vec<AdminPath> {
                  rest.",
                 |request, _| request.requests(),
             )
-            .parameters(REQUEST_PARAMETERS)]),
+            .parameters(&REQUEST_PARAMETERS)]),
             ..NODE
         },
         AdminPath {
@@ -23,7 +23,7 @@ pub(super) fn paths() -> Vec<AdminPath> {
                 "List recent requests across all members.",
                 |request, _| request.cluster_requests(),
             )
-            .parameters(REQUEST_PARAMETERS)]),
+            .parameters(&REQUEST_PARAMETERS)]),
             ..CLUSTER
         },
         AdminPath {

@@ -205,10 +205,7 @@ fn change_of(
 
 /// Parses the body of a request for a new key, which is empty, JSON or a form.
 fn parse_creation(body: &[u8]) -> Option<AccountChange> {
-    let text = str::from_utf8(body)
-        .ok()?
-        .trim_start_matches('\u{feff}')
-        .trim();
+    let text = config::strip_bom(str::from_utf8(body).ok()?).trim();
 
     // The form on the account's page sends `had=N&name=…`. `N` is the number of active keys that
     // the page has shown, so that sending the form twice creates only one key.

@@ -199,10 +199,7 @@ impl FieldNames {
         query: &'q str,
         name: &'q str,
     ) -> impl Iterator<Item = Vec<u8>> + 'q {
-        let pairs = query
-            .split('&')
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs
+        config::percent::query_pairs(query)
             .filter(move |(sent_name, _)| {
                 self.are_same(name, &String::from_utf8_lossy(&unescape(sent_name)))
             })

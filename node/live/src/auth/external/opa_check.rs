@@ -66,15 +66,8 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
         .collect();
 
     let mut parameters = BTreeMap::<_, Vec<_>>::new();
-    for (name, value) in query
-        .split('&')
-        .filter(|pair| !pair.is_empty())
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-    {
-        parameters
-            .entry(plain(name))
-            .or_default()
-            .push(plain(value));
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        parameters.entry(name).or_default().push(value);
     }
 
     let http = json!({

@@ -27,8 +27,7 @@ impl Form {
             .map_err(|_| OAuthError::invalid_request("the request body is not valid UTF-8"))?;
 
         let mut parameters: Vec<(String, String)> = Vec::new();
-        for pair in body.trim_end().split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (name, value) in config::percent::query_pairs(body.trim_end()) {
             let name = decode(name)?;
             let value = decode(value)?;
 

@@ -104,13 +104,13 @@ fn main() {
         println!("{keys:>9} keys: {counted:5.1} bytes a key counted, {grown:5.1} by the kernel");
     }
 
-    let mut chance = Chance(1);
+    let mut random_bits = Chance(1);
     let zipf = Zipf::new(KEYS);
     let by_zipf: Vec<u32> = (0..2 * batches * BATCH)
-        .map(|_| zipf.draw(&mut chance))
+        .map(|_| zipf.draw(&mut random_bits))
         .collect();
     let evenly: Vec<u32> = (0..2 * batches * BATCH)
-        .map(|_| (chance.unit() * f64::from(KEYS)) as u32)
+        .map(|_| (random_bits.unit() * f64::from(KEYS)) as u32)
         .collect();
 
     // Keys get their cells in the order in which they are first requested; the others follow.
@@ -344,7 +344,7 @@ fn shard_of_two_nodes(limiter: &Limiter, shard: usize, now: Instant) -> ShardSyn
     );
     shard_sync.update_view(
         limiter,
-        &ClusterView::of("a", &[("eu", "a"), ("eu", "b")]),
+        &ClusterView::new("a", &[("eu", "a"), ("eu", "b")]),
         now,
     );
 
@@ -406,8 +406,8 @@ impl Zipf {
         }
     }
 
-    fn draw(&self, chance: &mut Chance) -> u32 {
-        let at = chance.unit() * self.cumulative[self.cumulative.len() - 1];
+    fn draw(&self, random_bits: &mut Chance) -> u32 {
+        let at = random_bits.unit() * self.cumulative[self.cumulative.len() - 1];
         self.cumulative.partition_point(|sum| *sum < at) as u32
     }
 }

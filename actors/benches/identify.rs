@@ -79,10 +79,10 @@ fn main() {
     }
 
     for number in 0..KEYS {
-        let mut chance = [0; 32];
-        chance[..8].copy_from_slice(&number.to_le_bytes());
+        let mut random_bits = [0; 32];
+        random_bits[..8].copy_from_slice(&number.to_le_bytes());
         let made = keys
-            .generate("live", id_of(number), &chance)
+            .generate("live", id_of(number), &random_bits)
             .expect("there is a pepper");
 
         let client = client(number % CLIENTS);

@@ -95,7 +95,7 @@ impl ReapCriteria {
 
     /// Returns the criteria that select the idle connections which exceed the policy's idle time or
     /// maximum age.
-    pub fn of(policy: &PoolPolicy) -> Self {
+    pub fn from_policy(policy: &PoolPolicy) -> Self {
         Self {
             idle_max: policy.idle,
             age_max: policy.age_max,
@@ -221,14 +221,14 @@ impl PoolController {
 
     /// Records whether a connection requested by [`PoolEffect::Open`] could be opened. After a
     /// failure, the next attempt backs off.
-    pub fn opened(&mut self, succeeded: bool, now: Instant, chance: u64) {
+    pub fn opened(&mut self, succeeded: bool, now: Instant, random_bits: u64) {
         self.opening = self.opening.saturating_sub(1);
         if succeeded {
             self.failures = 0;
             self.retry_at = now;
         } else {
             self.failures = self.failures.saturating_add(1);
-            self.retry_at = now + backoff(self.failures, chance, RETRY_MIN, RETRY_MAX);
+            self.retry_at = now + backoff(self.failures, random_bits, RETRY_MIN, RETRY_MAX);
         }
     }
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 /// The time before retry number `attempt`, which counts from 1: random between `min` and
 /// `min × 2^attempt`, at most `max`. So callers that failed together do not retry together.
-pub fn backoff(attempt: u32, chance: u64, min: Duration, max: Duration) -> Duration {
+pub fn backoff(attempt: u32, random_bits: u64, min: Duration, max: Duration) -> Duration {
     let max = max.max(min);
     let ceiling = doubled(min, attempt, max);
 
     // An `f64` holds 53 bits.
-    min + (ceiling - min).mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64)
+    min + (ceiling - min).mul_f64((random_bits >> 11) as f64 / (1u64 << 53) as f64)
 }
 
 /// `first × 2^times`, at most `max`.
@@ -47,9 +47,9 @@ impl Backoff {
 
     /// Returns between half of the delay and all of it, so that nodes that failed together do not
     /// all return at once.
-    pub fn next_delay_with_jitter(&mut self, chance: u64) -> Duration {
+    pub fn next_delay_with_jitter(&mut self, random_bits: u64) -> Duration {
         let half = self.next_delay() / 2;
-        half + Duration::from_nanos(chance % (half.as_nanos() as u64 + 1))
+        half + Duration::from_nanos(random_bits % (half.as_nanos() as u64 + 1))
     }
 
     /// Begins again with the first delay.
@@ -68,12 +68,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn check(attempt: u32, chance: u64, expected: u64) {
+    fn check(attempt: u32, random_bits: u64, expected: u64) {
         let (min, max) = (Duration::from_millis(25), Duration::from_millis(250));
         assert_eq!(
-            backoff(attempt, chance, min, max).as_millis() as u64,
+            backoff(attempt, random_bits, min, max).as_millis() as u64,
             expected,
-            "attempt {attempt}, chance {chance:x}"
+            "attempt {attempt}, chance {random_bits:x}"
         );
     }
 
@@ -122,8 +122,8 @@ mod tests {
             chances in prop::collection::vec(any::<u64>(), 1..20),
         ) {
             let (mut plain, mut random) = (DELAYS, DELAYS);
-            for chance in chances {
-                let (due, wait) = (plain.next_delay(), random.next_delay_with_jitter(chance));
+            for random_bits in chances {
+                let (due, wait) = (plain.next_delay(), random.next_delay_with_jitter(random_bits));
                 prop_assert!(
                     due / 2 <= wait && wait <= due,
                     "{wait:?} where {due:?} is due"
@@ -134,12 +134,12 @@ mod tests {
         #[test]
         fn the_wait_stays_between_its_bounds(
             attempt: u32,
-            chance: u64,
+            random_bits: u64,
             min in 0..10_000u64,
             max in 0..10_000u64,
         ) {
             let (min, max) = (Duration::from_millis(min), Duration::from_millis(max));
-            let wait = backoff(attempt, chance, min, max);
+            let wait = backoff(attempt, random_bits, min, max);
             prop_assert!(wait >= min && wait <= max.max(min));
         }
     }

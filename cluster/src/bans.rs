@@ -136,7 +136,7 @@ impl BanKeeper {
                     }
                 }
 
-                let relay = Relay::of(&batch, is_of_other_region);
+                let relay = Relay::new(&batch, is_of_other_region);
                 Received {
                     reply: None,
                     relay: relay.map(|to| {

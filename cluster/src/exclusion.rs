@@ -116,7 +116,7 @@ impl Exclusions {
     }
 
     /// Returns the refusal because of which this node must not be ready, if there is one.
-    pub fn of_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
+    pub fn for_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
         let own = self.side(view, has_links);
 
         // A peer cannot claim more members than this node has heard of.
@@ -128,7 +128,7 @@ impl Exclusions {
             .max(self.refusals.len());
 
         let gives_way = |name: &Arc<str>, refusal: &LinkRefusal| {
-            let is_apart = !has_links || !view.members.get(name).is_some_and(Member::is_alive);
+            let is_separated = !has_links || !view.members.get(name).is_some_and(Member::is_alive);
             let is_outranked = |side: Side| {
                 known >= own.members as usize
                     && (side.members, Reverse(side.oldest), name)
@@ -144,7 +144,7 @@ impl Exclusions {
                     refusal.side.is_none_or(|side| side.members > 0)
                 }
                 Reason::Generation | Reason::Secrets => {
-                    is_apart && refusal.side.is_some_and(is_outranked)
+                    is_separated && refusal.side.is_some_and(is_outranked)
                 }
                 _ => false,
             }
@@ -161,7 +161,7 @@ impl Exclusions {
     }
 
     /// Returns the nodes that run and get no changes from this one.
-    pub fn of_others(&self, view: &ClusterView) -> Vec<RefusedNode> {
+    pub fn for_others(&self, view: &ClusterView) -> Vec<RefusedNode> {
         let refused = |(name, RepeatedRefusal { latest, .. }): (&Arc<str>, &RepeatedRefusal)| {
             let is_twin = !matches!(latest.reason, Reason::Secrets | Reason::Outdated);
             let is_outside = if is_twin {

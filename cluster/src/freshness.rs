@@ -130,12 +130,12 @@ struct Doubt {
 }
 
 impl RememberedLosses {
-    fn of(seen: &Observation<'_>, now: Instant) -> Self {
+    fn new(seen: &Observation<'_>, now: Instant) -> Self {
         let lost = seen.view.members.values().filter_map(Member::gone_since);
         let missed = (seen.missed != MissedNodes::default()).then_some(seen.started);
 
         Self {
-            losses: Losses::of(seen.view, seen.missed),
+            losses: Losses::new(seen.view, seen.missed),
             seen_at: now,
             ends: lost.chain(missed).map(|at| at + REMEMBERED_FOR).collect(),
         }
@@ -212,7 +212,7 @@ impl Freshness {
             self.isolation
                 .update(seen.view, missed, seen.is_in_sync, now);
             self.losses = if self.isolation.is_cut_off() {
-                Losses::of(seen.view, missed)
+                Losses::new(seen.view, missed)
             } else {
                 Losses::default()
             };
@@ -221,7 +221,7 @@ impl Freshness {
         self.remembered = self
             .isolation
             .is_cut_off()
-            .then(|| RememberedLosses::of(seen, now));
+            .then(|| RememberedLosses::new(seen, now));
         self.settle_doubt(seen, now);
         self.published = PublishedAge {
             age: self.age(now).unwrap_or_default(),
@@ -240,7 +240,7 @@ impl Freshness {
         // A node counts only those members as lost that it has seen alive. Until it has met them,
         // it could not tell that it is cut off.
         if answer.age.is_confirmed
-            && let Some(unmet) = Losses::of_unmet(answer.live_members, view)
+            && let Some(unmet) = Losses::for_unmet(answer.live_members, view)
         {
             (doubt.since, doubt.age, doubt.inherited) = (asked, Some(Duration::ZERO), unmet);
             return;
@@ -363,7 +363,7 @@ impl Freshness {
             return;
         };
 
-        let left = Losses::of(seen.view, seen.missed);
+        let left = Losses::new(seen.view, seen.missed);
         let neighbours = before.losses.neighbours.saturating_sub(left.neighbours);
         let has_forgotten_region = left.of_regions < before.losses.of_regions;
         if neighbours == 0 && !has_forgotten_region {
@@ -445,7 +445,7 @@ impl Doubt {
 impl Losses {
     /// Returns the members that a peer reaches and this node has not met, if they are at least half
     /// of its neighbours, or a whole region.
-    fn of_unmet(live_members: &[(Arc<str>, Arc<str>)], view: &ClusterView) -> Option<Self> {
+    fn for_unmet(live_members: &[(Arc<str>, Arc<str>)], view: &ClusterView) -> Option<Self> {
         let is_met = |name: &Arc<str>| {
             *name == view.me || view.members.get(name).is_some_and(Member::is_alive)
         };
@@ -456,9 +456,9 @@ impl Losses {
 
         let mut regions: BTreeSet<_> = live_members.iter().map(|(_, region)| region).collect();
         regions.insert(&view.region);
-        let lacks_region = regions
-            .iter()
-            .any(|region| **region != view.region && !view.of_region(region).any(Member::is_alive));
+        let lacks_region = regions.iter().any(|region| {
+            **region != view.region && !view.for_region(region).any(Member::is_alive)
+        });
 
         let met_neighbours = view.live_in_region() - 1;
         (lacks_region || neighbours >= met_neighbours.max(1)).then_some(Self {
@@ -467,7 +467,7 @@ impl Losses {
         })
     }
 
-    fn of(view: &ClusterView, missed: MissedNodes) -> Self {
+    fn new(view: &ClusterView, missed: MissedNodes) -> Self {
         Self {
             neighbours: lost_in_region(view, missed),
             of_regions: count_regions(view) + missed.regions,

@@ -56,7 +56,7 @@ impl IsolationState {
         is_in_sync: bool,
         now: Instant,
     ) {
-        if let Some(mut isolation) = Isolation::of(view, missed, self.isolation.as_ref(), now) {
+        if let Some(mut isolation) = Isolation::new(view, missed, self.isolation.as_ref(), now) {
             // A node that is cut off again before it has caught up is as far behind as before.
             if let Some(before) = self
                 .isolation
@@ -101,7 +101,7 @@ impl IsolationState {
 impl Isolation {
     /// Judges a view. `missed` counts the members of the node's previous run that it has not found,
     /// and `before` is the last result.
-    fn of(
+    fn new(
         view: &ClusterView,
         missed: MissedNodes,
         before: Option<&Self>,
@@ -109,10 +109,10 @@ impl Isolation {
     ) -> Option<Self> {
         let lost_region = |region: &Arc<str>| {
             let since = view
-                .of_region(region)
+                .for_region(region)
                 .filter_map(Member::gone_since)
                 .max()?;
-            (!view.of_region(region).any(Member::is_alive)).then(|| Self {
+            (!view.for_region(region).any(Member::is_alive)).then(|| Self {
                 since,
                 from: Unreached::Region(Arc::clone(region)),
             })
@@ -144,7 +144,7 @@ impl Isolation {
         let is_staying =
             |member: &&Member| member.is_alive() && member.info.state != MemberState::Draining;
         let live = view
-            .of_region(&view.region)
+            .for_region(&view.region)
             .filter(is_staying)
             .count()
             .max(1);
@@ -207,7 +207,7 @@ mod tests {
             })
             .collect();
 
-        let mut view = ClusterView::of("a", &named);
+        let mut view = ClusterView::new("a", &named);
         for member in view
             .members
             .values_mut()
@@ -240,7 +240,7 @@ mod tests {
                 "a region that was already unreachable at startup",
             ),
         ] {
-            let isolation = Isolation::of(
+            let isolation = Isolation::new(
                 &view(members, now),
                 MissedNodes { in_region, regions },
                 None,
@@ -284,9 +284,9 @@ mod tests {
     #[test]
     fn a_node_is_not_cut_off_once_an_operator_has_removed_all_lost_neighbours_but_one() {
         let now = Instant::now();
-        let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
+        let first = Isolation::new(&view("a B C", now), MissedNodes::default(), None, now);
         assert_eq!(
-            Isolation::of(
+            Isolation::new(
                 &view("a B", now),
                 MissedNodes::default(),
                 first.as_ref(),
@@ -301,21 +301,21 @@ mod tests {
         let now = Instant::now();
         let mut view = view("a b c d E F G", now);
         assert_eq!(
-            Isolation::of(&view, MissedNodes::default(), None, now),
+            Isolation::new(&view, MissedNodes::default(), None, now),
             None
         );
 
         let member = view.members.get_mut("d").expect("a member");
         Arc::make_mut(&mut member.info).state = MemberState::Draining;
-        assert!(Isolation::of(&view, MissedNodes::default(), None, now).is_some());
+        assert!(Isolation::new(&view, MissedNodes::default(), None, now).is_some());
     }
 
     #[test]
     fn a_further_loss_does_not_restart_the_time() {
         let start = Instant::now();
         let later = start + Duration::from_secs(60);
-        let first = Isolation::of(&view("a b E F", start), MissedNodes::default(), None, start);
-        let second = Isolation::of(
+        let first = Isolation::new(&view("a b E F", start), MissedNodes::default(), None, start);
+        let second = Isolation::new(
             &view("a B E F", later),
             MissedNodes::default(),
             first.as_ref(),

@@ -218,7 +218,7 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
 
 impl AuthorityHash {
     /// Computes the hash of a CA certificate in DER.
-    pub fn of(certificate: &[u8]) -> Self {
+    pub fn from_certificate(certificate: &[u8]) -> Self {
         Self(
             digest::digest(&digest::SHA256, certificate)
                 .as_ref()

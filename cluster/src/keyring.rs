@@ -123,9 +123,9 @@ impl Keyring {
     /// source.
     pub fn new([hash, pepper, token]: [SecretKey; 3]) -> Self {
         Self {
-            hash: KeySet::of(hash),
-            pepper: KeySet::of(pepper),
-            token: KeySet::of(token),
+            hash: KeySet::from_key(hash),
+            pepper: KeySet::from_key(pepper),
+            token: KeySet::from_key(token),
             history: KeyringHistory::default(),
         }
     }
@@ -365,7 +365,7 @@ struct KeySetJson {
 }
 
 impl KeySet {
-    fn of(key: SecretKey) -> Self {
+    fn from_key(key: SecretKey) -> Self {
         Self {
             used: key.id(),
             keys: vec![key],

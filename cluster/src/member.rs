@@ -173,7 +173,7 @@ impl Member {
 impl ClusterView {
     /// Builds a view for tests: node `me` sees these members, given as region and name, all alive
     /// and serving.
-    pub fn of(me: &str, members: &[(&str, &str)]) -> Self {
+    pub fn new(me: &str, members: &[(&str, &str)]) -> Self {
         let (mut known, mut regions) = (BTreeMap::new(), BTreeMap::new());
         for (region, name) in members {
             let info = MemberInfo {
@@ -228,7 +228,7 @@ impl ClusterView {
         self.members.values().filter(|member| member.is_alive())
     }
 
-    pub fn of_region<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a Member> {
+    pub fn for_region<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a Member> {
         self.members
             .values()
             .filter(move |member| &*member.info.region == region)
@@ -236,7 +236,7 @@ impl ClusterView {
 
     /// The number of live members of this node's region, including this node.
     pub fn live_in_region(&self) -> usize {
-        self.of_region(&self.region)
+        self.for_region(&self.region)
             .filter(|member| member.is_alive())
             .count()
             .max(1)
@@ -245,7 +245,7 @@ impl ClusterView {
     /// Returns when each member of this region was lost that may be serving on the other side of a
     /// partition.
     pub fn lost_neighbours(&self) -> impl Iterator<Item = Instant> {
-        self.of_region(&self.region)
+        self.for_region(&self.region)
             .filter(|member| !self.losses.presumed_dead.contains(&member.name))
             .filter_map(Member::gone_since)
     }

@@ -136,7 +136,7 @@ mod tests {
     fn a_remembered_peer_is_gone_until_gossip_brings_it_or_a_day_is_over() {
         let start = Instant::now();
         let mut remembered = RememberedPeers::new(vec![peer("eu", "b"), peer("us", "c")], start);
-        let alone = ClusterView::of("a", &[("eu", "a")]);
+        let alone = ClusterView::new("a", &[("eu", "a")]);
         let shown = remembered.add_to(Arc::new(alone.clone()));
         assert!(
             ["b", "c"]
@@ -148,7 +148,7 @@ mod tests {
             (true, false)
         );
 
-        remembered.update(&ClusterView::of("a", &[("eu", "a"), ("eu", "b")]), start);
+        remembered.update(&ClusterView::new("a", &[("eu", "a"), ("eu", "b")]), start);
         remembered.update(&alone, start);
         assert_eq!(missing(&remembered), ["c"], "b has come back and left");
 
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn only_a_member_that_was_not_restarted_knows_which_members_have_left() {
         for (stored, running, expected) in [(7, 7, true), (7, 8, false)] {
-            let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
+            let mut view = ClusterView::new("a", &[("eu", "a"), ("eu", "b")]);
             view.members.get_mut("b").expect("a member").generation = running;
 
             let remembered = RememberedPeers::new(

@@ -522,7 +522,7 @@ pub fn batches(sent: &[Record], bytes_max: usize) -> Vec<Bytes> {
 /// Decodes a batch of replicated records. Malformed records are `None`; decoding ends if the length
 /// of one is invalid.
 pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Option<Record>> {
-    records::read_batch(batch).map(|record| record.ok().and_then(Record::of))
+    records::read_batch(batch).map(|record| record.ok().and_then(Record::from_proto))
 }
 
 /// Returns the leaf of the hash tree in which a record counts.

@@ -128,7 +128,7 @@ struct NodeStoreInner {
     unwritten: BTreeSet<String>,
     /// The names of the records that could not be read.
     damaged: Vec<String>,
-    trouble: Option<StoreError>,
+    last_error: Option<StoreError>,
     /// Why the file could not be read at the start. It may have secrets that this run must not
     /// replace with its own.
     unread: Option<StoreError>,
@@ -163,7 +163,7 @@ impl NodeStore {
                     file: directory.join(LOCK),
                 });
             }
-            // If the lock file cannot be created, the store cannot be written either, and `trouble`
+            // If the lock file cannot be created, the store cannot be written either, and `failure`
             // reports that.
             Err(_) => None,
         };
@@ -173,7 +173,7 @@ impl NodeStore {
             Self::from_store(Box::new(file))
         };
 
-        let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
+        let is_free = |store: &Self| !matches!(store.last_error(), Some(StoreError::InUse { .. }));
         let mut node_store = (0..TRIES)
             .map(|_| read())
             .find(is_free)
@@ -194,8 +194,8 @@ impl NodeStore {
 
         // Only the node stores a migration, because its previous release may still be running.
         node_store.inner().unwritten.clear();
-        match node_store.trouble() {
-            Some(trouble) => Err(trouble),
+        match node_store.last_error() {
+            Some(failure) => Err(failure),
             None => Ok(node_store),
         }
     }
@@ -214,17 +214,17 @@ impl NodeStore {
                 _lock: None,
             },
             // Writing to a file that cannot be read would destroy what may still be recovered.
-            Err(trouble @ (StoreError::Damaged { .. } | StoreError::NewerFormat { .. })) => {
-                Self::without(None, trouble)
+            Err(failure @ (StoreError::Damaged { .. } | StoreError::NewerFormat { .. })) => {
+                Self::without(None, failure)
             }
-            Err(trouble) => Self::without(Some(store), trouble),
+            Err(failure) => Self::without(Some(store), failure),
         }
     }
 
-    fn without(store: Option<Box<dyn KeyValueStore>>, trouble: StoreError) -> Self {
+    fn without(store: Option<Box<dyn KeyValueStore>>, failure: StoreError) -> Self {
         let inner = Mutex::new(NodeStoreInner {
-            unread: Some(trouble.clone()),
-            trouble: Some(trouble),
+            unread: Some(failure.clone()),
+            last_error: Some(failure),
             ..NodeStoreInner::default()
         });
         Self {
@@ -237,8 +237,8 @@ impl NodeStore {
 
     /// Returns the storage error, if any, because of which current data would be lost if the node
     /// stopped now.
-    pub fn trouble(&self) -> Option<StoreError> {
-        self.inner().trouble.clone()
+    pub fn last_error(&self) -> Option<StoreError> {
+        self.inner().last_error.clone()
     }
 
     /// Returns the names of the entries in the node's state file that could not be read.
@@ -447,7 +447,7 @@ impl NodeStore {
     /// operator has added.
     pub fn reload(&self) -> Result<(), StoreError> {
         let Some(store) = &self.store else {
-            return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
+            return Err(self.last_error().unwrap_or(StoreError::NoStateDir));
         };
 
         let _disk_access = self.disk_access();
@@ -503,7 +503,7 @@ impl NodeStore {
 
     fn store_unwritten(&self) -> Result<(), StoreError> {
         let Some(store) = &self.store else {
-            return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
+            return Err(self.last_error().unwrap_or(StoreError::NoStateDir));
         };
 
         let _disk_access = self.disk_access();
@@ -534,7 +534,7 @@ impl NodeStore {
             .collect();
         let written = store.write(&changes);
         let mut inner = self.inner();
-        inner.trouble = written.clone().err();
+        inner.last_error = written.clone().err();
 
         if written.is_ok() {
             // Records that have changed meanwhile still have to be written.

@@ -44,7 +44,7 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
     let wanted =
         |member: &&Member| member.name != view.me && member.liveness != MemberLiveness::Left;
     let (alive, gone): (Vec<&Member>, Vec<&Member>) = view
-        .of_region(&view.region)
+        .for_region(&view.region)
         .filter(wanted)
         .partition(|member| member.is_alive());
     targets.extend(alive.into_iter().map(target));
@@ -82,7 +82,7 @@ pub fn representatives(view: &ClusterView, region: &str) -> Vec<Arc<str>> {
     // chooses its own representatives.
     let here = |member: &&Member| *region != *view.region || member.source == MemberSource::Direct;
     let alive = view
-        .of_region(region)
+        .for_region(region)
         .filter(|member| member.is_alive())
         .filter(here);
     let chosen = choose_representatives(region, alive);
@@ -92,7 +92,7 @@ pub fn representatives(view: &ClusterView, region: &str) -> Vec<Arc<str>> {
 
     choose_representatives(
         region,
-        view.of_region(region)
+        view.for_region(region)
             .filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. })),
     )
 }

@@ -20,9 +20,9 @@ pub struct VisibilityMatrix {
 impl VisibilityMatrix {
     /// Builds the matrix of which member sees which in this node's own region, without members that
     /// have left.
-    pub fn of(view: &ClusterView) -> Self {
+    pub fn from_view(view: &ClusterView) -> Self {
         let members = || {
-            view.of_region(&view.region)
+            view.for_region(&view.region)
                 .filter(|member| member.liveness != MemberLiveness::Left)
         };
 

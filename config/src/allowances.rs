@@ -198,7 +198,7 @@ impl Allowances {
         // Outside the allowed folders all refusals are alike, so that they do not show where links
         // lead.
         if !self
-            .of(document)
+            .get(document)
             .flat_map(|allowance| &allowance.files)
             .any(|allowed| is_within(allowed).unwrap_or(false))
         {
@@ -223,7 +223,7 @@ impl Allowances {
         }
 
         if !self
-            .of(document)
+            .get(document)
             .flat_map(|allowance| &allowance.env)
             .any(|pattern| matches_document(pattern, name))
         {
@@ -249,7 +249,7 @@ impl Allowances {
         }
 
         if !self
-            .of(document)
+            .get(document)
             .flat_map(|allowance| &allowance.key_vault)
             .any(|pattern| matches_document(pattern, secret))
         {
@@ -266,7 +266,7 @@ impl Allowances {
 
     fn check_identity(&self, document: &str, identity: NodeIdentity) -> Result<(), NotAllowed> {
         if self
-            .of(document)
+            .get(document)
             .any(|allowance| allowance.identities.contains(&identity))
         {
             return Ok(());
@@ -315,7 +315,7 @@ impl Allowances {
         };
 
         if self
-            .of(document)
+            .get(document)
             .flat_map(|allowance| &allowance.addresses)
             .any(|allowed| allowed.contains(address))
         {
@@ -361,7 +361,7 @@ impl Allowances {
         };
 
         if self
-            .of(document)
+            .get(document)
             .flat_map(patterns)
             .any(|pattern| matches_document(pattern, name))
         {
@@ -372,7 +372,7 @@ impl Allowances {
     }
 
     /// Returns the entries of `[config] allow` that apply to a configuration document.
-    fn of(&self, document: &str) -> impl Iterator<Item = &Allowance> {
+    fn get(&self, document: &str) -> impl Iterator<Item = &Allowance> {
         let applies = move |patterns: &Vec<Arc<str>>| {
             patterns
                 .iter()

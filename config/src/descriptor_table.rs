@@ -60,7 +60,10 @@ impl DescriptorTable {
             .iter()
             .fold(domain, Level::open)
             .limits
-            .insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
+            .insert(
+                envoy.by_override.then(|| EnvoyRate::from_limit(limit)),
+                position,
+            )
     }
 
     /// Returns the index of the limit for an Envoy rate limit descriptor, whose `entries` are keys

@@ -204,7 +204,7 @@ impl ObjectKey {
     }
 
     /// Builds the key of a Kubernetes object from the namespace and name in its JSON `metadata`.
-    pub fn of(kind: ObjectKind, object: &Value) -> Self {
+    pub fn from_kind(kind: ObjectKind, object: &Value) -> Self {
         let namespace = if kind.has_namespace() {
             object["metadata"]["namespace"]
                 .as_str()
@@ -299,7 +299,7 @@ pub struct WatchedObjects {
 }
 
 impl WatchedObjects {
-    pub fn of(gateway: &GatewayConfig) -> Option<Self> {
+    pub fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let api = gateway.kubernetes.clone()?;
         let settings = &gateway.objects.as_ref()?.settings;
         let is_watched = |kind: &ObjectKind| match kind {

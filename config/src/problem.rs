@@ -627,7 +627,7 @@ impl FileMistake {
         }
     }
 
-    pub(crate) fn of_json(error: &serde_json::Error, what: &str, help: &str) -> Self {
+    pub(crate) fn from_json(error: &serde_json::Error, what: &str, help: &str) -> Self {
         let text = error.to_string();
         let message = format!(
             "{what}: {}",

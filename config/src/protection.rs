@@ -264,7 +264,7 @@ impl<'r> Protection<'r> {
 
     /// Returns the protection that these access and network rules of `[defaults]` give, whichever
     /// providers callers use.
-    pub fn of_defaults(access: &'r AccessRules, networks: &'r NetworkRules) -> Self {
+    pub fn for_defaults(access: &'r AccessRules, networks: &'r NetworkRules) -> Self {
         Self {
             providers: &[],
             rule: AuthRule::All,
@@ -288,7 +288,7 @@ impl<'r> Protection<'r> {
 
     /// Whether these access restrictions are stricter than those of a route that sets none.
     pub fn has_guards(self) -> bool {
-        !Protection::of_defaults(&AccessRules::default(), &NetworkRules::default())
+        !Protection::for_defaults(&AccessRules::default(), &NetworkRules::default())
             .is_at_least_as_strict_as(self)
     }
 
@@ -520,7 +520,7 @@ impl<'r> Protection<'r> {
     /// Returns the keys by which the route keeps callers out.
     pub fn keys(self) -> AccessKeys {
         let (access, networks) = (AccessRules::default(), NetworkRules::default());
-        let open = Protection::of_defaults(&access, &networks);
+        let open = Protection::for_defaults(&access, &networks);
         open.lacks_of(self)
             .filter_map(|guard| self.key_of(guard))
             .collect()

@@ -133,8 +133,8 @@ pub struct UnroutedAnswers {
 impl TableIndex {
     fn new(routes: &[Arc<Route>]) -> Self {
         let mut index = Self {
-            mixed_case: MixedCase::of(routes),
-            unplain: UnplainRoutes::of(routes),
+            mixed_case: MixedCase::from_routes(routes),
+            unplain: UnplainRoutes::from_routes(routes),
             positions: vec![0; routes.len()],
             tunnels: tunnels::by_listener(routes),
             ..Self::default()

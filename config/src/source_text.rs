@@ -76,7 +76,7 @@ pub struct FileNumbers {
 }
 
 impl FileNumbers {
-    fn of(&mut self, path: &Path) -> u32 {
+    fn get(&mut self, path: &Path) -> u32 {
         *self.by_path.entry(path.to_path_buf()).or_insert_with(|| {
             self.given += 1;
             FIRST_IN_DOCUMENTS + self.given - 1
@@ -145,7 +145,7 @@ impl SourceTexts {
         let file = self
             .numbers
             .as_mut()
-            .map_or(self.all.len() as u32, |numbers| numbers.of(path));
+            .map_or(self.all.len() as u32, |numbers| numbers.get(path));
         self.insert(
             file,
             Arc::new(SourceText {

@@ -83,7 +83,7 @@ impl VaultSecret {
 
     /// Returns the Azure Key Vault secret whose URL is configured in place of a file path. `None`
     /// for an ordinary file.
-    pub fn of_path(path: &Path) -> Option<Self> {
+    pub fn from_path(path: &Path) -> Option<Self> {
         Self::parse(path.to_str().filter(|path| path.starts_with("https://"))?).ok()
     }
 

@@ -538,7 +538,10 @@ impl CliError {
     /// Creates the error for an invalid configuration. It only counts the problems, which have been
     /// printed already.
     fn problems(problems: &[ConfigProblem]) -> Self {
-        let message = format!("invalid configuration: {}", ProblemCounts::of(problems));
+        let message = format!(
+            "invalid configuration: {}",
+            ProblemCounts::from_problems(problems)
+        );
         Self {
             exit: Exit::Errors,
             code: error::PROBLEMS,

@@ -192,7 +192,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
     }
 
     let number = u16::from_le_bytes([envelope[2], envelope[3]]);
-    let Some(kind) = FrameKind::of(number) else {
+    let Some(kind) = FrameKind::from_number(number) else {
         return Ok(Frame::Unknown {
             kind: number,
             size: body.len(),
@@ -213,7 +213,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
                 return Err(FrameError::TooShort { length: body.len() });
             };
 
-            let ring = Ring::of(*ring)
+            let ring = Ring::from_number(*ring)
                 .ok_or_else(|| kind.malformed(format_args!("unknown gossip ring {ring}")))?;
             Ok(Frame::Gossip {
                 ring,
@@ -353,7 +353,7 @@ impl Frame {
 }
 
 impl FrameKind {
-    fn of(number: u16) -> Option<Self> {
+    fn from_number(number: u16) -> Option<Self> {
         Some(match number {
             1 => Self::Hello,
             2 => Self::Refusal,
@@ -400,7 +400,7 @@ impl Ring {
     /// The longest gossip message in one frame.
     pub const BYTES_MAX: usize = BYTES_MAX - ENVELOPE - RING;
 
-    fn of(number: u8) -> Option<Self> {
+    fn from_number(number: u8) -> Option<Self> {
         Self::VARIANTS
             .iter()
             .copied()

@@ -150,7 +150,7 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
     let seed = options.seed;
     let runs = options.runs;
     let limit = Duration::from_secs(options.seconds);
-    let statistics = run_on_new_thread(SeededRng::of(seed, target.name).draw(), move || {
+    let statistics = run_on_new_thread(SeededRng::named(seed, target.name).draw(), move || {
         catch_panic_messages();
         run(target, seed, runs, limit)
     });
@@ -203,7 +203,7 @@ fn run(
     limit: Duration,
 ) -> FuzzStatistics {
     let begun = shim::spent();
-    let mut rng = SeededRng::of(seed, target.name);
+    let mut rng = SeededRng::named(seed, target.name);
     let mut target_run = TargetRun::new(target);
     let mut corpus = target_run.reader.seeds.clone();
     let mut statistics = FuzzStatistics::default();
@@ -257,7 +257,7 @@ fn run(
             length_max,
             others: &corpus,
         }
-        .of(&corpus[at]);
+        .mutate(&corpus[at]);
 
         let verdict = statistics.count(&mut target_run, &input);
         match verdict {
@@ -279,7 +279,7 @@ fn run(
             }
             Err(why) => {
                 let until = shim::spent() + REDUCTION_TIME_MAX;
-                statistics.found = Some(smallest::of(input, why, |input| {
+                statistics.found = Some(smallest::shrink(input, why, |input| {
                     if shim::spent() < until {
                         target_run.read(input).err()
                     } else {

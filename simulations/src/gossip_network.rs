@@ -77,7 +77,7 @@ struct NetworkMember {
 impl GossipNetwork {
     pub(crate) fn new(seed: u64, options: GossipNetworkOptions) -> Self {
         let state = NetworkState {
-            rng: SeededRng::of(seed, "wire"),
+            rng: SeededRng::named(seed, "wire"),
             number: 0,
             in_flight: BTreeMap::new(),
             members: BTreeMap::new(),
@@ -269,7 +269,7 @@ impl NetworkState {
         let seen: BTreeSet<SocketAddr> = view
             .iter()
             .flat_map(|view| {
-                view.of_region(region)
+                view.for_region(region)
                     .filter(|member| member.is_alive())
                     .map(|member| member.info.address)
             })

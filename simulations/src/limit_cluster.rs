@@ -224,7 +224,7 @@ impl LimitCluster {
     pub(crate) fn new(setup: LimitClusterSetup) -> Self {
         let start = Instant::now();
         let buckets = || IdealBuckets::new(setup.rate, setup.burst, setup.callers);
-        let rng = SeededRng::of(setup.seed, "fleet");
+        let rng = SeededRng::named(setup.seed, "fleet");
         let mut cluster = Self {
             start,
             now: Duration::ZERO,
@@ -273,7 +273,7 @@ impl LimitCluster {
 
         let view = Arc::new(ClusterView {
             version: 0,
-            ..ClusterView::of(&name(at), &[])
+            ..ClusterView::new(&name(at), &[])
         });
 
         let remote_decisions = RemoteDecisions::new(name(at), region(at % regions));
@@ -307,7 +307,7 @@ impl LimitCluster {
             .map(|(at, node)| (region(node.region), name(at)))
             .collect();
 
-        ClusterView::of(
+        ClusterView::new(
             &name(at),
             &members
                 .iter()

@@ -11,7 +11,7 @@ use std::{ops::RangeInclusive, time::Duration};
 pub(crate) struct SeededRng(u64);
 
 impl SeededRng {
-    pub(crate) fn of(seed: u64, name: &str) -> Self {
+    pub(crate) fn named(seed: u64, name: &str) -> Self {
         Self(content_hash(
             &[&seed.to_le_bytes(), name.as_bytes()].concat(),
         ))

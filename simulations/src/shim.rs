@@ -58,7 +58,7 @@ thread_local! {
 /// keys once.
 pub(crate) fn enable_on_thread(seed: u64) {
     STATE.with(|state| {
-        state.entropy.set(SeededRng::of(seed, "entropy").draw());
+        state.entropy.set(SeededRng::named(seed, "entropy").draw());
         state.between_hosts.set(Duration::ZERO);
         state.on.set(true);
     });

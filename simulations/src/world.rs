@@ -91,7 +91,7 @@ impl SimWorld {
         Self(Arc::new(HostState {
             host,
             names: Mutex::new(names),
-            rng: Mutex::new(SeededRng::of(seed, host)),
+            rng: Mutex::new(SeededRng::named(seed, host)),
             disk: Arc::new(MemoryDisk::new(host, trace.clone())),
             trace,
             write_max,

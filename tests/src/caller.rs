@@ -61,12 +61,12 @@ impl Answer {
 impl Caller {
     pub async fn connect(address: SocketAddr) -> Self {
         let stream = within("a connection", TcpStream::connect(address)).await;
-        Self::of(stream.unwrap_or_else(|error| panic!("{address}: {error}")))
+        Self::from_stream(stream.unwrap_or_else(|error| panic!("{address}: {error}")))
     }
 
     /// Connects with a small receive buffer, so that a sender soon blocks when nothing is read.
     pub async fn connect_narrow(address: SocketAddr) -> Self {
-        Self::of(
+        Self::from_stream(
             within("a connection", TcpStream::connect_narrow(address))
                 .await
                 .expect("the address is listened at"),
@@ -75,7 +75,7 @@ impl Caller {
 
     /// Connects so that dropping this resets the connection, as when a program is killed.
     pub async fn connect_abrupt(address: SocketAddr) -> Self {
-        Self::of(
+        Self::from_stream(
             within("a connection", TcpStream::connect_abrupt(address))
                 .await
                 .expect("the address is listened at"),
@@ -87,10 +87,10 @@ impl Caller {
         within("a connection or its refusal", TcpStream::connect(address))
             .await
             .ok()
-            .map(Self::of)
+            .map(Self::from_stream)
     }
 
-    fn of(stream: TcpStream) -> Self {
+    fn from_stream(stream: TcpStream) -> Self {
         let local = stream
             .local_addr()
             .expect("a connected socket has an address");

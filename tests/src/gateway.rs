@@ -48,10 +48,10 @@ impl Gateway {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
 
-        Ok(Self::of(running))
+        Ok(Self::from_node(running))
     }
 
-    pub fn of(running: RunningNode) -> Self {
+    pub fn from_node(running: RunningNode) -> Self {
         crate::admin_schemas::watch(&running);
         Self {
             running: RwLock::new(Some(Arc::new(running))),

@@ -45,7 +45,7 @@ impl Machine {
         })
         .await;
 
-        (machine, Gateway::of(running))
+        (machine, Gateway::from_node(running))
     }
 
     pub fn write(&self, path: &str, text: &str) {

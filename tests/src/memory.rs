@@ -33,11 +33,11 @@ use std::{
 /// otherwise.
 pub fn world() -> Arc<dyn World> {
     let real = RealWorld::new().with_log(telemetry::log::to_standard_error());
-    match Network::of_test() {
+    match Network::for_test() {
         Some(network) => Arc::new(MemoryWorld {
             real,
             network,
-            host: Host::of_node(),
+            host: Host::for_node(),
         }),
         None => Arc::new(real),
     }

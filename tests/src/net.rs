@@ -59,26 +59,26 @@ impl TcpStream {
         set_up_socket: fn(&TcpSocket) -> io::Result<()>,
         set_up_pipe: fn(&Pipe),
     ) -> io::Result<Self> {
-        if let Some(network) = Network::of_test() {
+        if let Some(network) = Network::for_test() {
             crate::clock::begin_step();
             let pipe = network.connect(&Host::default(), address).await?;
             set_up_pipe(&pipe);
-            return Ok(Self::of_pipe(pipe));
+            return Ok(Self::from_pipe(pipe));
         }
 
         let socket = socket_for(address)?;
         set_up_socket(&socket)?;
-        Self::of_socket(socket.connect(address).await?)
+        Self::from_socket(socket.connect(address).await?)
     }
 
-    fn of_pipe(pipe: Pipe) -> Self {
+    fn from_pipe(pipe: Pipe) -> Self {
         Self {
             local: pipe.local,
             stream: Box::new(pipe),
         }
     }
 
-    fn of_socket(stream: tokio::net::TcpStream) -> io::Result<Self> {
+    fn from_socket(stream: tokio::net::TcpStream) -> io::Result<Self> {
         // Some systems refuse this for a connection that has been reset already.
         let _ = stream.set_nodelay(true);
         Ok(Self {
@@ -121,7 +121,7 @@ impl AsyncWrite for TcpStream {
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, pieces))?;
-        if let Some(network) = Network::of_test() {
+        if let Some(network) = Network::for_test() {
             network.count_write(written);
         }
         Poll::Ready(Ok(written))
@@ -147,7 +147,7 @@ impl TcpListener {
     }
 
     pub(crate) fn at(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self(match Network::of_test() {
+        Ok(Self(match Network::for_test() {
             Some(network) => Listening::InMemory(network.listen(&Arc::default(), address)?),
             // A short backlog silently loses connections.
             None => Listening::Real(bound_socket(address)?.listen(4096)?),
@@ -158,11 +158,11 @@ impl TcpListener {
         match &self.0 {
             Listening::Real(listener) => {
                 let (stream, from) = listener.accept().await?;
-                Ok((TcpStream::of_socket(stream)?, from))
+                Ok((TcpStream::from_socket(stream)?, from))
             }
             Listening::InMemory(listener) => {
                 let (pipe, from) = poll_fn(|cx| listener.poll_pipe(cx)).await;
-                Ok((TcpStream::of_pipe(pipe), from))
+                Ok((TcpStream::from_pipe(pipe), from))
             }
         }
     }

@@ -50,7 +50,7 @@ pub fn require_more_addresses() {
 
 /// Keeps an address at which nothing listens, and returns it with its port.
 pub(crate) fn keep(address: SocketAddr) -> io::Result<SocketAddr> {
-    if let Some(network) = Network::of_test() {
+    if let Some(network) = Network::for_test() {
         return Ok(network.with_port(address));
     }
 

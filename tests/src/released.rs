@@ -37,7 +37,7 @@ pub struct ReleasedData {
 }
 
 impl ReleasedData {
-    pub fn of_format(format: u32) -> Self {
+    pub fn for_format(format: u32) -> Self {
         let source =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/format-{format}"));
         Self {
@@ -276,7 +276,7 @@ impl ReleasedData {
         )
         .await;
 
-        Gateway::of(started.unwrap_or_else(|error| panic!("{error}")))
+        Gateway::from_node(started.unwrap_or_else(|error| panic!("{error}")))
     }
 }
 

@@ -91,10 +91,10 @@ pub(super) fn find_id(text: &[u8]) -> Option<&[u8; ID_LENGTH]> {
 
 /// Returns the credentials after `Bearer` in an `Authorization` header (RFC 6750, section 2.1).
 pub fn strip_bearer(value: &[u8]) -> Option<&[u8]> {
-    let (scheme, shown) = value.split_at_checked(7)?;
+    let (scheme, presented) = value.split_at_checked(7)?;
     scheme
         .eq_ignore_ascii_case(b"bearer ")
-        .then(|| shown.trim_ascii_start())
+        .then(|| presented.trim_ascii_start())
 }
 
 impl<'a> ParsedApiKey<'a> {
@@ -185,7 +185,7 @@ mod tests {
             "shl_live_Mgde9B8Mc7MW_1fJjkkpe9PiTw9KSulA8Ghct30vZz4HpdQ5c5b9cPF11riMFG"
         );
         assert_eq!(
-            ParsedApiKey::parse(key.reveal().as_bytes()).map(|shown| shown.id),
+            ParsedApiKey::parse(key.reveal().as_bytes()).map(|presented| presented.id),
             Some(ApiKeyId::new(1 << 70))
         );
     }

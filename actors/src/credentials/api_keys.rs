@@ -177,57 +177,57 @@ impl ApiKeyRegistry {
     /// Authenticates a caller's key. Refusing a wrong key costs less than verifying a correct one.
     pub fn authenticate(
         &self,
-        shown: &[u8],
+        presented: &[u8],
         wall: SystemTime,
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.authenticate_as(shown, ApiKeyPurpose::Caller, wall)
+        self.authenticate_as(presented, ApiKeyPurpose::Caller, wall)
     }
 
     /// Answers as [`authenticate`](Self::authenticate) does, without noting the key as used.
-    pub fn peek(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.find_valid(shown, ApiKeyPurpose::Caller, unix_millis(wall))
+    pub fn peek(&self, presented: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.find_valid(presented, ApiKeyPurpose::Caller, unix_millis(wall))
     }
 
     /// Authenticates an operator's key.
     pub fn authenticate_operator(
         &self,
-        shown: &[u8],
+        presented: &[u8],
         wall: SystemTime,
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.authenticate_as(shown, ApiKeyPurpose::Operator, wall)
+        self.authenticate_as(presented, ApiKeyPurpose::Operator, wall)
     }
 
     /// Authenticates a client secret. The calling code has to check that the result's `client` is
     /// the expected one.
     pub fn authenticate_client_secret(
         &self,
-        shown: &[u8],
+        presented: &[u8],
         wall: SystemTime,
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.authenticate_as(shown, ApiKeyPurpose::ClientSecret, wall)
+        self.authenticate_as(presented, ApiKeyPurpose::ClientSecret, wall)
     }
 
     fn authenticate_as(
         &self,
-        shown: &[u8],
+        presented: &[u8],
         purpose: ApiKeyPurpose,
         wall: SystemTime,
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         let now = unix_millis(wall);
-        self.find_valid(shown, purpose, now)
+        self.find_valid(presented, purpose, now)
             .inspect(|key| key.record_use(now))
     }
 
     #[inline(always)]
     fn find_valid(
         &self,
-        shown: &[u8],
+        presented: &[u8],
         purpose: ApiKeyPurpose,
         now: u64,
     ) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        let key = self.prove(shown, purpose).or_else(|| {
+        let key = self.prove(presented, purpose).or_else(|| {
             if purpose == ApiKeyPurpose::Caller {
-                self.prove_imported(shown, now)
+                self.prove_imported(presented, now)
             } else {
                 None
             }
@@ -246,15 +246,15 @@ impl ApiKeyRegistry {
         }
     }
 
-    /// Verifies the text `shown` and returns the cluster's API key that it matches, even an expired
+    /// Verifies the text `presented` and returns the cluster's API key that it matches, even an expired
     /// or revoked one. Returns `None` if any part of the text is wrong.
-    fn prove(&self, shown: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
+    fn prove(&self, presented: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
         let key = self
-            .find(find_id(shown)?)
+            .find(find_id(presented)?)
             .filter(|key| key.purpose == purpose && !key.is_imported())?;
-        let short = self.short.get()?.hash_of(shown)?;
+        let short = self.short.get()?.hash_of(presented)?;
         if !key.is_proven_by(short) {
-            let signed = ParsedApiKey::parse(shown)?.signed;
+            let signed = ParsedApiKey::parse(presented)?.signed;
             let hash = match key.lookup_key {
                 None => sha256(signed),
                 Some(id) => self.lookup_keys.load().get(id)?.hash(signed),
@@ -362,10 +362,18 @@ impl ApiKeyRegistry {
     /// Generates an API key, which is accepted once its replicated record has arrived. `None` while
     /// the node has no pepper (cluster secret).
     ///
-    /// The random bytes in `chance` need not be secret, because the key also depends on the pepper.
-    pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
+    /// The random bytes in `random_bits` need not be secret, because the key also depends on the pepper.
+    pub fn generate(
+        &self,
+        env: &str,
+        id: ApiKeyId,
+        random_bits: &[u8; 32],
+    ) -> Option<GeneratedApiKey> {
         let pepper = self.peppers.load().first().cloned()?;
-        let bits = hmac::sign(&pepper.key, &[&b"secret "[..], id.bytes(), chance].concat());
+        let bits = hmac::sign(
+            &pepper.key,
+            &[&b"secret "[..], id.bytes(), random_bits].concat(),
+        );
         let secret = api_key_format::format_key(env, id, bits.as_ref().first_chunk()?);
         let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
 
@@ -705,8 +713,8 @@ fn proof_content(
         env,
         lookup_key: lookup_key.map(|id| id.to_string().into()),
         hash: BASE64.encode(hash).into(),
-        made,
-        wish: None,
+        created_at: made,
+        command_hash: None,
         source: None,
         is_secret: false,
         client_disabled_at: None,
@@ -743,7 +751,7 @@ pub const CLIENT_NUMBERS_MAX: u32 = 1_000;
 
 /// The id of a client's record. `number` counts the clients that have had this name before.
 pub fn client_record_id(name: &str, number: u32) -> RecordId {
-    RecordId::of(RecordKind::CLIENT, format!("{name}/{number}").as_bytes())
+    RecordId::from_name(RecordKind::CLIENT, format!("{name}/{number}").as_bytes())
 }
 
 impl std::fmt::Debug for ApiKey {

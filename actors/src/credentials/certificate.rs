@@ -15,7 +15,7 @@ const SHOWN_NAMES_MAX: usize = 8;
 
 /// The client certificate that was presented on one TLS connection.
 #[derive(Debug)]
-pub struct ShownCertificate {
+pub struct PresentedCertificate {
     texts: Arc<CertificateTexts>,
     /// The certificate's names, each with its kind and the identity that is made for the first
     /// request that needs it.
@@ -37,7 +37,7 @@ pub enum CertificateRefusal {
     Name(CertificateNameKind, Vec<Arc<str>>),
 }
 
-impl ShownCertificate {
+impl PresentedCertificate {
     /// Wraps a verified client certificate. `names` are in the certificate's order. `text_of` gives
     /// the fields that are not lists of names.
     pub fn new(
@@ -183,7 +183,7 @@ mod tests {
             (Dns, "b.shop.test"),
         ];
         let end = UNIX_EPOCH + Duration::from_secs(10);
-        let shown = ShownCertificate::new(
+        let shown = PresentedCertificate::new(
             names.map(|(kind, name)| (kind, name.into())).into(),
             |field| field.as_str().into(),
             end,

@@ -224,7 +224,7 @@ impl Identity {
         }
     }
 
-    pub(super) fn of_session(self, session: Arc<SessionHandle>, known: Vec<u32>) -> Self {
+    pub(super) fn for_session(self, session: Arc<SessionHandle>, known: Vec<u32>) -> Self {
         Self {
             session: Some(session),
             known_claims: Some(known.into()),

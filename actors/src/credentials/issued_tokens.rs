@@ -177,5 +177,5 @@ impl ApiKeyRegistry {
 
 /// The id of the record that revokes a token.
 fn revocation_id(token_id: &str) -> RecordId {
-    RecordId::of(RecordKind::REVOKED_TOKEN, token_id.as_bytes())
+    RecordId::from_name(RecordKind::REVOKED_TOKEN, token_id.as_bytes())
 }

@@ -128,11 +128,12 @@ pub struct ApiKeyProof {
     /// The key's hash, in base64.
     pub hash: Arc<str>,
     /// When the key was created, in milliseconds since 1970.
-    pub made: u64,
+    #[serde(rename = "made")]
+    pub created_at: u64,
     /// Identifies the request that created the API key, if that request is idempotent: repeating it
     /// has to give the same key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wish: Option<Arc<str>>,
+    #[serde(rename = "wish", default, skip_serializing_if = "Option::is_none")]
+    pub command_hash: Option<Arc<str>>,
     /// For an imported key, the name that the operator has given to the import source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Arc<str>>,

@@ -35,7 +35,7 @@ const USER_INFO_RETRY: u64 = 30;
 
 /// The allowed clock skew between nodes, in seconds: a logout also ends sessions that seem to have
 /// begun this much later.
-const CLOCKS_APART_MAX: u64 = 30;
+const CLOCK_SKEW_MAX: u64 = 30;
 
 /// The claims by which an operator can name a user whose sessions are to be revoked, in addition to
 /// the claim that is configured as the client's name.
@@ -149,7 +149,8 @@ impl SessionMark<'_> {
             Self::OfIssuer(sid) => format!("sid {sid}"),
             Self::User(name) => format!("user {}", name.to_lowercase()),
         };
-        u128::from_be_bytes(RecordId::of(RecordKind::REVOKED_TOKEN, text.as_bytes()).0) as u64
+        u128::from_be_bytes(RecordId::from_name(RecordKind::REVOKED_TOKEN, text.as_bytes()).0)
+            as u64
     }
 
     /// Returns the id of the record that revokes these sessions. It includes the provider, so that
@@ -160,7 +161,7 @@ impl SessionMark<'_> {
 }
 
 fn record_of(mark: u64, provider: &str) -> RecordId {
-    RecordId::of(
+    RecordId::from_name(
         RecordKind::REVOKED_TOKEN,
         &[b"login ", &mark.to_be_bytes()[..], provider.as_bytes()].concat(),
     )
@@ -176,7 +177,7 @@ fn is_revoked(
         || marks
             .iter()
             .filter_map(at)
-            .any(|at| at + CLOCKS_APART_MAX >= began)
+            .any(|at| at + CLOCK_SKEW_MAX >= began)
 }
 
 impl SessionHandle {
@@ -215,7 +216,7 @@ impl Session {
             .iter()
             .filter_map(|mark| revoked.revoked_at(record_of(*mark, provider)))
             .max()
-            .map_or(0, |at| at + CLOCKS_APART_MAX + 1);
+            .map_or(0, |at| at + CLOCK_SKEW_MAX + 1);
 
         let began = grant.issued.max(after);
         let mut session = Self {
@@ -240,7 +241,7 @@ impl Session {
     pub fn take(&mut self, grant: Grant, policy: &LoginPolicy, wanted: &[ClaimUse<'_>]) {
         let mut is_unconfirmed = grant.has_user_info_failed;
         if let Some(claims) = grant.claims {
-            self.kept = KeptClaims::of(claims, grant.origins, wanted);
+            self.kept = KeptClaims::new(claims, grant.origins, wanted);
         } else if let Some(part) = grant.part {
             let (kept, has_earlier_claims) = self.kept.renewed(part, wanted);
             self.kept = kept;
@@ -349,7 +350,7 @@ impl Session {
             began: self.began,
         };
         identity_of(Claims::new(claims), &policy.tokens.claims, None)
-            .of_session(Arc::new(handle), known)
+            .for_session(Arc::new(handle), known)
     }
 
     /// Names the largest claim or token in the session, for an operator who has to make the cookie

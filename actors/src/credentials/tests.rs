@@ -29,7 +29,7 @@ fn node(key: &SigningKeyContent) -> ApiKeyFixture {
         false,
     );
     node.write(
-        RecordId::of(RecordKind::SIGNING_KEY, b"1"),
+        RecordId::from_name(RecordKind::SIGNING_KEY, b"1"),
         RecordKind::SIGNING_KEY,
         vec![(SIGNING_KEY_GROUP, to_json(key))],
         false,
@@ -73,7 +73,7 @@ fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
     };
 
     (
-        TokenVerifier::of_cluster(Arc::new(policy), registry.clone()),
+        TokenVerifier::for_cluster(Arc::new(policy), registry.clone()),
         registry,
     )
 }
@@ -176,14 +176,15 @@ fn a_new_key_signs_after_it_was_published_and_before_the_old_one_is_refused() {
         content["made"] = json!(config::unix_millis(wall(made)));
         let content = serde_json::from_value(content).expect("a key");
         Arc::new(SigningKey::new(
-            RecordId::of(RecordKind::SIGNING_KEY, name),
+            RecordId::from_name(RecordKind::SIGNING_KEY, name),
             content,
         ))
     };
 
     let keys = [with_age(b"new", 30 * DAY), with_age(b"old", 0)];
     let signs_with = |at: u64| {
-        choose_key(&keys, wall(at), |_| true).map(|key| key.content.made == keys[0].content.made)
+        choose_key(&keys, wall(at), |_| true)
+            .map(|key| key.content.created_at == keys[0].content.created_at)
     };
 
     assert_eq!(

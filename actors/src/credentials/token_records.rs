@@ -63,7 +63,7 @@ impl IssuedTokens {
                 self.keys.rcu(|keys| {
                     let others = keys.iter().filter(|known| known.id != record.id);
                     let mut keys: Vec<_> = others.chain(&key).cloned().collect();
-                    keys.sort_by_key(|key| (std::cmp::Reverse(key.content.made), key.id));
+                    keys.sort_by_key(|key| (std::cmp::Reverse(key.content.created_at), key.id));
                     keys
                 });
             }

@@ -64,7 +64,7 @@ impl TokenVerifier {
     }
 
     /// Creates a verifier for the tokens that this cluster issues.
-    pub fn of_cluster(policy: Arc<TokenPolicy>, records: Arc<ApiKeyRegistry>) -> Self {
+    pub fn for_cluster(policy: Arc<TokenPolicy>, records: Arc<ApiKeyRegistry>) -> Self {
         Self {
             policy,
             keys: ArcSwapOption::empty(),

@@ -328,8 +328,8 @@ fn next_sweep(due: Instant, now: Instant) -> Instant {
 }
 
 /// Converts random bits to a number from 0 to 1.
-fn fraction(chance: u64) -> f32 {
-    (chance >> 40) as f32 / (1_u64 << 24) as f32
+fn fraction(random_bits: u64) -> f32 {
+    (random_bits >> 40) as f32 / (1_u64 << 24) as f32
 }
 
 impl ActorLogic for ShardActor {

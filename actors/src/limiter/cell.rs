@@ -74,7 +74,7 @@ pub(crate) struct BucketCell {
     /// The upper 32 bits hold the key's [`KeyHash::check`]. The lower 32 bits hold the node-local
     /// id of the key's limit or, while this bucket is unassigned, the link to the next entry of the
     /// free list.
-    misc: AtomicU64,
+    check_and_id: AtomicU64,
 }
 
 /// Flags a rate limit key whose usage is regularly reported to the node that owns it.
@@ -601,7 +601,8 @@ impl BucketCell {
 
     pub(crate) fn belongs_to(&self, key: KeyHash) -> bool {
         // Acquire: a thread that sees the key also sees what `assign` stored before it.
-        self.key.load(Acquire) == key.hash && (self.misc.load(Relaxed) >> 32) as u32 == key.check
+        self.key.load(Acquire) == key.hash
+            && (self.check_and_id.load(Relaxed) >> 32) as u32 == key.check
     }
 
     fn swap(&self, state: BucketState, next: BucketState) -> bool {
@@ -650,7 +651,7 @@ impl BucketCell {
             field.store(0, Relaxed);
         }
 
-        self.misc
+        self.check_and_id
             .store(u64::from(key.check) << 32 | u64::from(limit), Relaxed);
         self.tat.store(
             BucketState::new(time, self.bucket().generation()).0,
@@ -668,24 +669,24 @@ impl BucketCell {
     /// limit.
     pub(crate) fn key_and_limit(&self) -> Option<(KeyHash, u32)> {
         let hash = self.hash();
-        let misc = self.misc.load(Relaxed);
+        let check_and_id = self.check_and_id.load(Relaxed);
         (hash != 0).then_some((
             KeyHash {
                 hash,
-                check: (misc >> 32) as u32,
+                check: (check_and_id >> 32) as u32,
             },
-            misc as u32,
+            check_and_id as u32,
         ))
     }
 
     /// Returns the link to the next unassigned token bucket in the shard's free list: its id plus
     /// one, or 0 at the end.
     pub(crate) fn next_free(&self) -> u32 {
-        self.misc.load(Relaxed) as u32
+        self.check_and_id.load(Relaxed) as u32
     }
 
     pub(crate) fn set_next_free(&self, id: u32) {
-        self.misc.store(u64::from(id), Relaxed);
+        self.check_and_id.store(u64::from(id), Relaxed);
     }
 }
 

@@ -164,7 +164,7 @@ impl Baseline {
     }
 
     /// Returns a route's baseline latency in microseconds, if it is known.
-    pub(super) fn of_route(&self, route: u64) -> Option<u32> {
+    pub(super) fn for_route(&self, route: u64) -> Option<u32> {
         self.routes
             .get(&route)
             .map(|base| (base.seconds * 1e6) as u32)

@@ -184,7 +184,7 @@ impl Controller {
             usual_latency: self.seen.base as f32,
             bases: routes
                 .into_iter()
-                .filter_map(|route| Some((route, self.baseline.of_route(route)?)))
+                .filter_map(|route| Some((route, self.baseline.for_route(route)?)))
                 .take(ROUTES_MAX)
                 .collect(),
         }

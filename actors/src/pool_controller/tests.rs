@@ -343,7 +343,7 @@ proptest! {
         warm in 0..60usize,
         max_idle in 0..50usize,
         max_connections in 50..100usize,
-        chance: u64,
+        random_bits: u64,
         steps in prop::collection::vec(step(), 1..120),
     ) {
         let policy = PoolPolicy {
@@ -387,9 +387,9 @@ proptest! {
                 PoolStep::Opened { succeeded } if asked > 0 => {
                     asked -= 1;
                     open += usize::from(succeeded);
-                    pool.opened(succeeded, now, chance);
+                    pool.opened(succeeded, now, random_bits);
                 }
-                PoolStep::Opened { succeeded } => pool.opened(succeeded, now, chance),
+                PoolStep::Opened { succeeded } => pool.opened(succeeded, now, random_bits),
                 PoolStep::Retire => pool.retire(now),
                 PoolStep::Revive => pool.revive(now),
             }

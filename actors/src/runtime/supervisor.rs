@@ -178,7 +178,7 @@ impl Supervisor {
 
     /// Schedules another start of a child whose previous run has not ended yet. This does not count
     /// as a failure.
-    pub fn start_postponed(&mut self, id: &ActorPath, chance: u64, now: Instant) {
+    pub fn start_postponed(&mut self, id: &ActorPath, random_bits: u64, now: Instant) {
         let Some(at) = self.position(id) else { return };
         if self.children[at].state != ChildState::Starting {
             return;
@@ -187,7 +187,7 @@ impl Supervisor {
         if self.children[at].removed.is_some() {
             self.ended(at);
         } else {
-            let wait = self.policy.restart_wait(1, chance);
+            let wait = self.policy.restart_wait(1, random_bits);
             self.children[at].restarts_with_others = false;
             self.set_child_state(
                 at,
@@ -203,7 +203,7 @@ impl Supervisor {
 
     /// Handles a child that has ended or could not start, according to its restart policy. `failed`
     /// tells whether that was a failure.
-    pub fn exited(&mut self, id: &ActorPath, failed: bool, chance: u64, now: Instant) {
+    pub fn exited(&mut self, id: &ActorPath, failed: bool, random_bits: u64, now: Instant) {
         let Some(at) = self.position(id) else { return };
         let child = &self.children[at];
         if !child.is_alive() {
@@ -230,7 +230,7 @@ impl Supervisor {
                 }
             }
         } else if restarts {
-            self.failed(at, chance, now);
+            self.failed(at, random_bits, now);
         } else if child.spec.restart == RestartPolicy::Temporary {
             self.ended(at);
         } else {
@@ -435,7 +435,7 @@ impl Supervisor {
     }
 
     /// Handles the failure of a child that is to be restarted.
-    fn failed(&mut self, at: usize, chance: u64, now: Instant) {
+    fn failed(&mut self, at: usize, random_bits: u64, now: Instant) {
         let SupervisorPolicy {
             window,
             restarts_max,
@@ -457,10 +457,10 @@ impl Supervisor {
         let wait = if down {
             child.times_down += 1;
             child.failures.clear();
-            self.policy.down_wait(child.times_down, chance)
+            self.policy.down_wait(child.times_down, random_bits)
         } else {
             self.policy
-                .restart_wait(child.failures.len() as u32, chance)
+                .restart_wait(child.failures.len() as u32, random_bits)
         };
 
         self.set_child_state(

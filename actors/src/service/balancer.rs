@@ -163,31 +163,31 @@ impl Balancer {
     /// picks at random.
     pub fn pick(
         &self,
-        chance: u64,
+        random_bits: u64,
         now: Instant,
         key: Option<u64>,
         tried: TriedEndpoints,
     ) -> Option<usize> {
-        self.choose(chance, now, key, tried, |next| next.advance())
+        self.choose(random_bits, now, key, tried, |next| next.advance())
     }
 
     /// What [`Balancer::pick`] would return, without advancing round robin.
     pub fn peek(
         &self,
-        chance: u64,
+        random_bits: u64,
         now: Instant,
         key: Option<u64>,
         tried: TriedEndpoints,
     ) -> Option<usize> {
         let offset = Cell::new(0);
-        self.choose(chance, now, key, tried, |next| {
+        self.choose(random_bits, now, key, tried, |next| {
             next.ahead(offset.replace(offset.get() + 1))
         })
     }
 
     fn choose(
         &self,
-        chance: u64,
+        random_bits: u64,
         now: Instant,
         mut key: Option<u64>,
         tried: TriedEndpoints,
@@ -219,7 +219,7 @@ impl Balancer {
             }
         }
 
-        let mut random = PickRandom(chance);
+        let mut random = PickRandom(random_bits);
         let drawn_level = match &*self.levels {
             [] => return None,
             [only] => {
@@ -236,7 +236,7 @@ impl Balancer {
         let mut context = PickContext {
             ramp: &self.ramp,
             now,
-            key: key.unwrap_or(chance),
+            key: key.unwrap_or(random_bits),
             tried,
             panicking: false,
             takes_unproven: false,

@@ -239,7 +239,7 @@ impl Breaker {
     }
 
     fn permit(self: &Arc<Self>, kind: PermitKind) -> Option<Permit> {
-        let (count, max) = self.counts.of(kind);
+        let (count, max) = self.counts.get(kind);
         let max = max.load(Relaxed);
         if max == u32::MAX {
             return Some(Permit(None));
@@ -326,8 +326,8 @@ impl Breaker {
 
     /// How long an endpoint is out of rotation for the `times`th time in a row, in milliseconds.
     /// For an open breaker the time doubles, for an ejection it grows linearly, as in Envoy.
-    /// `chance` is random bits for the jitter that is added.
-    pub(super) fn out_duration_millis(&self, open: bool, times: u32, chance: u64) -> u32 {
+    /// `random_bits` is random bits for the jitter that is added.
+    pub(super) fn out_duration_millis(&self, open: bool, times: u32, random_bits: u64) -> u32 {
         let rules = self.rules.load();
         let (length, jitter) = match (&rules.breaker.errors, &rules.outlier) {
             (Some(errors), _) if open => (
@@ -346,13 +346,13 @@ impl Breaker {
         };
 
         // An `f64` holds 53 bits.
-        let fraction = (chance >> 11) as f64 / (1u64 << 53) as f64;
+        let fraction = (random_bits >> 11) as f64 / (1u64 << 53) as f64;
         millis(length.mul_f64(1.0 + jitter.0 * fraction))
     }
 }
 
 impl BreakerCounters {
-    fn of(&self, kind: PermitKind) -> (&AtomicU32, &AtomicU32) {
+    fn get(&self, kind: PermitKind) -> (&AtomicU32, &AtomicU32) {
         match kind {
             PermitKind::InFlight => (&self.in_flight, &self.in_flight_max),
             PermitKind::Waiting => (&self.waiting, &self.waiting_max),
@@ -363,7 +363,7 @@ impl BreakerCounters {
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some((breaker, kind)) = &self.0 {
-            breaker.counts.of(*kind).0.fetch_sub(1, Relaxed);
+            breaker.counts.get(*kind).0.fetch_sub(1, Relaxed);
         }
     }
 }

@@ -163,16 +163,16 @@ mod tests {
         }
     }
 
-    fn of_both_sides(all: impl Destinations) -> [usize; 2] {
+    fn for_both_sides(all: impl Destinations) -> [usize; 2] {
         [0, u64::MAX].map(|number| choose(&all, Start::Number(number)).destination)
     }
 
     #[test]
     fn a_fallback_takes_only_the_share_of_the_side_that_cannot_be_used() {
         for obstacle in [Paused, Drained, Down].map(Some) {
-            assert_eq!(of_both_sides([obstacle, None]), [0, 1]);
-            assert_eq!(of_both_sides([obstacle, None, None]), [2, 1]);
-            assert_eq!(of_both_sides([None, obstacle, obstacle, None]), [0, 3]);
+            assert_eq!(for_both_sides([obstacle, None]), [0, 1]);
+            assert_eq!(for_both_sides([obstacle, None, None]), [2, 1]);
+            assert_eq!(for_both_sides([None, obstacle, obstacle, None]), [0, 3]);
             assert_eq!(
                 choose(&[obstacle, None, None], Start::Held(0)).destination,
                 0
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn if_all_seem_down_each_is_asked_unless_it_has_asked_for_a_pause() {
         assert_eq!(
-            of_both_sides([Some(Down), Some(Paused), Some(Down)]),
+            for_both_sides([Some(Down), Some(Paused), Some(Down)]),
             [0, 2]
         );
         assert_eq!(

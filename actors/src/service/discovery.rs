@@ -180,14 +180,25 @@ impl Discovery {
         discovery
     }
 
-    /// Applies the result of a DNS query. `chance` is random bits that jitter the next query, so
+    /// Applies the result of a DNS query. `random_bits` is random bits that jitter the next query, so
     /// that nodes do not query at the same time. Results of queries that are no longer needed are
     /// ignored.
-    pub fn observe(&mut self, query: &DnsQuery, response: DnsResponse, now: Instant, chance: u64) {
+    pub fn observe(
+        &mut self,
+        query: &DnsQuery,
+        response: DnsResponse,
+        now: Instant,
+        random_bits: u64,
+    ) {
         let Some(lookup) = self.lookups.get_mut(query) else {
             return;
         };
-        lookup.observe(sanitize(query.kind, response), &self.policy, now, chance);
+        lookup.observe(
+            sanitize(query.kind, response),
+            &self.policy,
+            now,
+            random_bits,
+        );
         self.update(now);
     }
 
@@ -201,10 +212,10 @@ impl Discovery {
     }
 
     /// Starts the DNS queries that are due. A query without a response for too long counts as
-    /// failed. `chance` is random bits for jitter.
-    pub fn expire(&mut self, now: Instant, chance: u64) {
+    /// failed. `random_bits` is random bits for jitter.
+    pub fn expire(&mut self, now: Instant, random_bits: u64) {
         for (query, lookup) in &mut self.lookups {
-            if lookup.expire(&self.policy, now, chance) {
+            if lookup.expire(&self.policy, now, random_bits) {
                 self.effects.push(DiscoveryEffect::Lookup(query.clone()));
             }
         }
@@ -509,7 +520,8 @@ impl Discovery {
             .own_lookup(DnsRecordType::Srv)
             .map(DnsLookup::records)
             .unwrap_or_default();
-        let mut srv_targets: Vec<SrvTarget> = records.iter().filter_map(SrvTarget::of).collect();
+        let mut srv_targets: Vec<SrvTarget> =
+            records.iter().filter_map(SrvTarget::from_record).collect();
         srv_targets.sort();
         srv_targets.dedup_by(|a, b| (&a.target, a.port) == (&b.target, b.port));
         srv_targets

@@ -123,16 +123,22 @@ impl EndpointList {
         self.update();
     }
 
-    /// Applies the response to a DNS query. `chance` is random bits that jitter the next query, so
+    /// Applies the response to a DNS query. `random_bits` is random bits that jitter the next query, so
     /// that nodes do not query at the same time. Responses for names that are no longer needed are
     /// ignored.
-    pub fn observe(&mut self, query: &DnsQuery, response: &DnsResponse, now: Instant, chance: u64) {
+    pub fn observe(
+        &mut self,
+        query: &DnsQuery,
+        response: &DnsResponse,
+        now: Instant,
+        random_bits: u64,
+    ) {
         for discovery in self
             .sources
             .iter_mut()
             .filter_map(EndpointSource::discovery_mut)
         {
-            discovery.observe(query, response.clone(), now, chance);
+            discovery.observe(query, response.clone(), now, random_bits);
         }
 
         self.update();
@@ -180,13 +186,13 @@ impl EndpointList {
     }
 
     /// Starts the lookups that are due.
-    pub fn expire(&mut self, now: Instant, chance: u64) {
+    pub fn expire(&mut self, now: Instant, random_bits: u64) {
         for discovery in self
             .sources
             .iter_mut()
             .filter_map(EndpointSource::discovery_mut)
         {
-            discovery.expire(now, chance);
+            discovery.expire(now, random_bits);
         }
 
         self.update();

@@ -344,14 +344,14 @@ impl EndpointState {
         });
     }
 
-    /// Ejects the endpoint unless too many are out already. Returns whether it did. `chance`
+    /// Ejects the endpoint unless too many are out already. Returns whether it did. `random_bits`
     /// selects the jitter.
-    pub fn eject(&self, reason: VerdictReason, chance: u64, now: Instant) -> bool {
+    pub fn eject(&self, reason: VerdictReason, random_bits: u64, now: Instant) -> bool {
         self.take_out(
             OutOfRotation::Ejected,
             reason,
             EjectionBound::Share,
-            chance,
+            random_bits,
             now,
         )
     }
@@ -363,7 +363,7 @@ impl EndpointState {
             .silent_at
             .store(self.hot.successes.load(Relaxed), Relaxed);
         if let Some(reached) = self.hot.breaker.reached_threshold(FailureRun(u64::MAX)) {
-            self.eject(reached.why, self.chance(now), now);
+            self.eject(reached.why, self.random_bits(now), now);
         }
     }
 
@@ -461,11 +461,12 @@ impl EndpointState {
         out: OutOfRotation,
         reason: VerdictReason,
         bound: EjectionBound,
-        chance: u64,
+        random_bits: u64,
         now: Instant,
     ) -> bool {
         let (stamp, breaker) = (self.stamp(now), &self.hot.breaker);
-        let length = |times| breaker.out_duration_millis(out == OutOfRotation::Open, times, chance);
+        let length =
+            |times| breaker.out_duration_millis(out == OutOfRotation::Open, times, random_bits);
         let taken = self
             .change(bound, |state| {
                 state.taken_out(out, reason, stamp, breaker.forget_after_millis(), length)
@@ -530,7 +531,7 @@ impl EndpointState {
     fn restart_latency(&self, nanos: f32, now: Instant) {
         self.hot
             .latency
-            .store(LatencyAverage::of(nanos, self.stamp(now)).pack(), Relaxed);
+            .store(LatencyAverage::new(nanos, self.stamp(now)).pack(), Relaxed);
         self.cold.measured.store(0, Relaxed);
     }
 
@@ -607,7 +608,7 @@ impl EndpointState {
                 OutOfRotation::Open,
                 VerdictReason::ErrorRatio,
                 EjectionBound::None,
-                self.chance(now),
+                self.random_bits(now),
                 now,
             );
         }
@@ -624,7 +625,7 @@ impl EndpointState {
 
     /// Pseudo-random bits for the jitter. Nodes start at different instants, so their values are
     /// unrelated.
-    fn chance(&self, now: Instant) -> u64 {
+    fn random_bits(&self, now: Instant) -> u64 {
         const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
         (now.saturating_duration_since(self.cold.epoch).as_nanos() as u64).wrapping_mul(GOLDEN)
     }

@@ -88,8 +88,8 @@ pub enum HealthChange {
 impl EndpointHealth {
     /// Creates an endpoint's probe state. `healthy` is its current health, so that a restart of the
     /// service's actor does not change it.
-    pub fn new(policy: HealthPolicy, healthy: bool, chance: u64, now: Instant) -> Self {
-        let first = now + policy.interval.min(SPREAD).mul_f64(fraction(chance));
+    pub fn new(policy: HealthPolicy, healthy: bool, random_bits: u64, now: Instant) -> Self {
+        let first = now + policy.interval.min(SPREAD).mul_f64(fraction(random_bits));
         Self {
             policy,
             nodes: 1,
@@ -123,14 +123,14 @@ impl EndpointHealth {
 
     /// Switches to another policy. Counts under the old policy are dropped, and the next probe is
     /// sent soon.
-    pub fn reconfigure(&mut self, policy: HealthPolicy, chance: u64, now: Instant) {
+    pub fn reconfigure(&mut self, policy: HealthPolicy, random_bits: u64, now: Instant) {
         let (nodes, since, number) = (self.nodes, self.since, self.number);
         *self = Self {
             nodes,
             since,
             number,
             is_unproven: self.is_unproven,
-            ..Self::new(policy, self.healthy, chance, now)
+            ..Self::new(policy, self.healthy, random_bits, now)
         };
     }
 
@@ -202,7 +202,7 @@ impl EndpointHealth {
         &mut self,
         number: u64,
         outcome: Result<(), ProbeError>,
-        chance: u64,
+        random_bits: u64,
         now: Instant,
     ) -> Option<HealthChange> {
         if number != self.number || !matches!(self.state, ProbeState::Asked { .. }) {
@@ -218,7 +218,7 @@ impl EndpointHealth {
         let change = self.count(passed, now);
         self.is_unproven &= !passed;
         self.state = ProbeState::Waiting {
-            until: now + self.wait(chance, now),
+            until: now + self.wait(random_bits, now),
         };
 
         change
@@ -261,7 +261,7 @@ impl EndpointHealth {
         Some(HealthChange::BecameUnhealthy)
     }
 
-    fn wait(&self, chance: u64, now: Instant) -> Duration {
+    fn wait(&self, random_bits: u64, now: Instant) -> Duration {
         let Ratio(jitter) = self.policy.jitter;
         let is_starting = self.is_unproven && now < self.since + CALM;
         let stretch = if self.contradictions > 0 || is_starting {
@@ -270,7 +270,7 @@ impl EndpointHealth {
             self.nodes
         };
 
-        let jitter_factor = 1.0 + jitter * (2.0 * fraction(chance) - 1.0);
+        let jitter_factor = 1.0 + jitter * (2.0 * fraction(random_bits) - 1.0);
         let wait = (self.policy.interval * stretch).mul_f64(jitter_factor);
         if self.is_unproven && self.healthy {
             wait.min(UNPROVEN_RETRY)
@@ -281,8 +281,8 @@ impl EndpointHealth {
 }
 
 /// Converts random bits to a number from 0 to below 1. An `f64` holds 53 bits.
-fn fraction(chance: u64) -> f64 {
-    (chance >> 11) as f64 / (1u64 << 53) as f64
+fn fraction(random_bits: u64) -> f64 {
+    (random_bits >> 11) as f64 / (1u64 << 53) as f64
 }
 
 #[cfg(test)]

@@ -108,9 +108,9 @@ impl OutlierDetector {
         self.policy.as_ref().map(|_| self.due)
     }
 
-    /// Ejects outliers if the interval of outlier detection is over, and returns how many. `chance`
+    /// Ejects outliers if the interval of outlier detection is over, and returns how many. `random_bits`
     /// is random bits that jitter the ejection times.
-    pub fn expire(&mut self, chance: u64, now: Instant) -> usize {
+    pub fn expire(&mut self, random_bits: u64, now: Instant) -> usize {
         if now < self.due {
             return 0;
         }
@@ -127,10 +127,12 @@ impl OutlierDetector {
         outliers.sort_by(|(a, _), (b, _)| a.success_rate().total_cmp(&b.success_rate()));
 
         let eject = |(record, reason): &(IntervalCounts, VerdictReason)| {
-            let chance = chance
+            let random_bits = random_bits
                 .wrapping_add(record.member as u64)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            self.members[record.member].load.eject(*reason, chance, now)
+            self.members[record.member]
+                .load
+                .eject(*reason, random_bits, now)
         };
 
         outliers.iter().filter(|outlier| eject(outlier)).count()

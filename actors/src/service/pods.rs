@@ -37,7 +37,7 @@ pub struct ServicePods {
     /// The Service's EndpointSlices, by name.
     slices: BTreeMap<Arc<str>, Arc<EndpointSlice>>,
     /// Since when and why the API server cannot be reached or refuses to answer.
-    trouble: Option<(Instant, Arc<str>)>,
+    last_error: Option<(Instant, Arc<str>)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,17 +94,17 @@ impl ServicePods {
     }
 
     /// Records why the API server gives no updates. The known pods stay in use.
-    pub fn set_trouble(&mut self, why: &str, now: Instant) {
-        let since = self.trouble.as_ref().map_or(now, |(since, _)| *since);
-        self.trouble = Some((since, why.into()));
+    pub fn set_error(&mut self, why: &str, now: Instant) {
+        let since = self.last_error.as_ref().map_or(now, |(since, _)| *since);
+        self.last_error = Some((since, why.into()));
     }
 
-    pub fn end_trouble(&mut self) {
-        self.trouble = None;
+    pub fn clear_error(&mut self) {
+        self.last_error = None;
     }
 
-    pub fn trouble(&self) -> Option<&(Instant, Arc<str>)> {
-        self.trouble.as_ref()
+    pub fn last_error(&self) -> Option<&(Instant, Arc<str>)> {
+        self.last_error.as_ref()
     }
 
     pub fn exists(&self) -> bool {

@@ -76,7 +76,7 @@ impl VerdictReason {
     }
 
     /// Converts back from the number in the packed state.
-    pub(super) fn of(number: u32) -> Option<Self> {
+    pub(super) fn from_number(number: u32) -> Option<Self> {
         Self::VARIANTS
             .iter()
             .copied()
@@ -111,7 +111,7 @@ pub enum GrpcFailure {
 impl GrpcFailure {
     /// Returns the failure with this gRPC status name, or `None` if the status does not blame the
     /// endpoint.
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         name.parse().ok()
     }
 
@@ -148,7 +148,7 @@ impl Serialize for EndpointFailure {
 pub(super) struct PackedFailure(pub(super) u32);
 
 impl PackedFailure {
-    pub(super) fn of(failure: EndpointFailure) -> Self {
+    pub(super) fn from_failure(failure: EndpointFailure) -> Self {
         Self(match failure {
             EndpointFailure::Connect => 1,
             EndpointFailure::Timeout => 2,

@@ -48,7 +48,7 @@ pub enum Relay {
 impl Relay {
     /// Returns on which links to relay a batch of strikes, if any. Only a region's representatives
     /// have links to other regions, so they pass on what comes from each side.
-    pub(super) fn of(batch: &StrikeBatch, is_of_other_region: bool) -> Option<Self> {
+    pub(super) fn new(batch: &StrikeBatch, is_of_other_region: bool) -> Option<Self> {
         if is_of_other_region {
             Some(Self::OwnRegion)
         } else {

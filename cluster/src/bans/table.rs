@@ -85,11 +85,11 @@ impl BanTable {
         now: Instant,
     ) -> impl Iterator<Item = (&BanKey, &Ban)> {
         with_wider(subject, self.prefixes)
-            .flat_map(|subject| self.of_subject(subject))
+            .flat_map(|subject| self.for_subject(subject))
             .filter(move |(_, ban)| ban.is_active(now))
     }
 
-    fn of_subject(&self, subject: BanSubject) -> impl Iterator<Item = (&BanKey, &Ban)> {
+    fn for_subject(&self, subject: BanSubject) -> impl Iterator<Item = (&BanKey, &Ban)> {
         self.bans
             .range(
                 BanKey {
@@ -173,7 +173,7 @@ impl BanTable {
     /// side of a network partition: one per ban rule, and one for an operator's ban.
     pub(super) fn keys_of(&self, subject: &BanSubject, rules: &[Arc<BanRule>]) -> Vec<BanKey> {
         let known = self
-            .of_subject(subject.clone())
+            .for_subject(subject.clone())
             .map(|(key, _)| key.rule.clone());
         let mut names: Vec<_> = rules
             .iter()

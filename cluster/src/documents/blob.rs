@@ -16,7 +16,7 @@ const SHORT: usize = 10;
 pub struct BlobId(pub [u8; 32]);
 
 impl BlobId {
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         Self(
             *digest::digest(&digest::SHA256, bytes)
                 .as_ref()

@@ -24,7 +24,7 @@ pub(super) struct Part<V> {
 }
 
 pub(super) fn part_of(document: &str) -> usize {
-    usize::from(BlobId::of(document.as_bytes()).0[0]) % PARTS
+    usize::from(BlobId::from_bytes(document.as_bytes()).0[0]) % PARTS
 }
 
 impl<V> Default for ByDocument<V> {

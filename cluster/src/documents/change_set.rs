@@ -114,7 +114,7 @@ impl Change {
         &self.0
     }
 
-    pub fn of(&self, document: &str) -> Option<&Arc<Head>> {
+    pub fn get(&self, document: &str) -> Option<&Arc<Head>> {
         self.0
             .binary_search_by(|head| (*head.revision.document).cmp(document))
             .ok()

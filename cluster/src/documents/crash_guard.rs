@@ -94,10 +94,10 @@ impl CrashGuard {
 
     /// Returns the wait before the current configuration is tried again. It is random, so that
     /// nodes that crashed together do not retry together.
-    pub fn retry_delay(&self, chance: u64) -> Duration {
+    pub fn retry_delay(&self, random_bits: u64) -> Duration {
         backoff(
             self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1,
-            chance,
+            random_bits,
             RETRY_MIN,
             RETRY_MAX,
         )
@@ -188,8 +188,8 @@ mod tests {
     #[test]
     fn three_early_crashes_lead_to_the_last_good_configuration_and_three_more_to_none() {
         let now = Instant::now();
-        let good = BlobId::of(b"good");
-        let bad = BlobId::of(b"bad");
+        let good = BlobId::from_bytes(b"good");
+        let bad = BlobId::from_bytes(b"bad");
         let mut guard = CrashGuard::default();
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
@@ -228,7 +228,7 @@ mod tests {
     fn clean_ends_and_ends_in_a_trial_do_not_count() {
         let mut guard = CrashGuard::default();
         for _ in 0..10 {
-            guard.serves(BlobId::of(b"a"), Instant::now());
+            guard.serves(BlobId::from_bytes(b"a"), Instant::now());
             guard.suspend();
             assert_eq!(restarted(&mut guard), StartChoice::Current);
         }
@@ -238,7 +238,7 @@ mod tests {
     fn with_a_change_every_second_a_recent_one_is_good_and_few_are_kept() {
         let start = Instant::now();
         let mut guard = CrashGuard::default();
-        let list = |second: u64| BlobId::of(&second.to_le_bytes());
+        let list = |second: u64| BlobId::from_bytes(&second.to_le_bytes());
         for second in 0..3_600 {
             let now = start + Duration::from_secs(second);
             guard.serves(list(second), now);

@@ -67,7 +67,7 @@ struct LibraryState {
     stored_guard: Bytes,
     /// The entries that the next write to the disk stores, by key; `None` deletes an entry.
     unwritten: BTreeMap<String, Option<Bytes>>,
-    trouble: Option<StoreError>,
+    last_error: Option<StoreError>,
 }
 
 struct Blob {
@@ -128,7 +128,7 @@ impl Library {
             if name.starts_with(BLOB) {
                 state.bytes += bytes.len();
                 state.blobs.insert(
-                    BlobId::of(bytes),
+                    BlobId::from_bytes(bytes),
                     Blob::new(Bytes::copy_from_slice(bytes), now, true),
                 );
             } else if name.starts_with(HEAD) {
@@ -137,7 +137,7 @@ impl Library {
                 state.guard = serde_json::from_slice(bytes).unwrap_or_default();
             }
         });
-        state.trouble = read.err();
+        state.last_error = read.err();
         state.stored_guard = to_json(&state.guard);
 
         for id in heads {
@@ -165,7 +165,7 @@ impl Library {
     }
 
     pub fn add(&self, bytes: Bytes, now: Instant) -> Result<BlobId, LibraryFull> {
-        let id = BlobId::of(&bytes);
+        let id = BlobId::from_bytes(&bytes);
         self.state().add(id, bytes, now).map(|()| id)
     }
 
@@ -467,13 +467,13 @@ impl Library {
             state.unwritten = changes;
         }
 
-        state.trouble = written.clone().err();
+        state.last_error = written.clone().err();
         written
     }
 
     /// Why the last access to the disk has failed.
-    pub fn trouble(&self) -> Option<StoreError> {
-        self.state().trouble.clone()
+    pub fn last_error(&self) -> Option<StoreError> {
+        self.state().last_error.clone()
     }
 
     fn state(&self) -> MutexGuard<'_, LibraryState> {
@@ -587,7 +587,7 @@ impl LibraryState {
     }
 
     fn list(&self, id: BlobId) -> Option<DocumentList> {
-        DocumentList::of_parts(
+        DocumentList::from_parts(
             DocumentList::parts(self.blob(id)?)?
                 .into_iter()
                 .map(|part| self.part(part)),
@@ -669,7 +669,7 @@ impl LibraryState {
     fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
         let mut next: BinaryHeap<(u64, BlobId)> = self
             .heads
-            .of(document)
+            .get(document)
             .map(|head| (head.revision.stamp, head.id))
             .collect();
         let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();

@@ -71,7 +71,7 @@ impl ListPart {
     pub(super) fn encode(&self) -> &(BlobId, Bytes) {
         self.blob.get_or_init(|| {
             let bytes = to_json(&self.entries);
-            (BlobId::of(&bytes), bytes)
+            (BlobId::from_bytes(&bytes), bytes)
         })
     }
 
@@ -210,7 +210,7 @@ impl DocumentList {
                 .map(|part| part.encode().0)
                 .collect::<Vec<_>>(),
         );
-        (BlobId::of(&index), index)
+        (BlobId::from_bytes(&index), index)
     }
 
     pub(super) fn filled_parts(&self) -> impl Iterator<Item = &Arc<ListPart>> {
@@ -225,7 +225,7 @@ impl DocumentList {
     }
 
     /// Assembles a document list from its parts. Returns `None` if a part is missing or invalid.
-    pub(super) fn of_parts<'p>(
+    pub(super) fn from_parts<'p>(
         parts: impl Iterator<Item = Option<&'p Arc<ListPart>>>,
     ) -> Option<Self> {
         let mut list = Self::default();

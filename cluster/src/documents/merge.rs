@@ -90,7 +90,7 @@ impl Heads {
     /// Whether the revision of a configuration document that `node` made at the logical time
     /// `stamp`, or a later one by that node, is stored.
     pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
-        self.of(document)
+        self.get(document)
             .any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
     }
 
@@ -98,7 +98,7 @@ impl Heads {
         self.all.iter().flat_map(|(_, heads)| heads)
     }
 
-    pub fn of(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
+    pub fn get(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
         self.all.get(document).into_iter().flatten()
     }
 
@@ -112,8 +112,8 @@ impl Heads {
 
     /// Returns the revisions of a configuration document that no other revision has superseded.
     fn open(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
-        self.of(document)
-            .filter(|head| !self.of(document).any(|other| other.knew(head)))
+        self.get(document)
+            .filter(|head| !self.get(document).any(|other| other.knew(head)))
     }
 
     /// Decides which version of each configuration document is served. `list` has the document
@@ -153,7 +153,7 @@ impl Heads {
         let successors = by_document
             .filter_map(|heads| self.successor(heads, &list).cloned())
             .collect();
-        let (mut waiting, refused) = units::of(successors, &sets, &list);
+        let (mut waiting, refused) = units::group(successors, &sets, &list);
         for (unit, why) in refused {
             for head in &unit {
                 list.note(head).aside = Some((head.id, why.clone()));
@@ -251,7 +251,7 @@ impl Heads {
 
         let open = unknown.iter().filter(|head| {
             !self
-                .of(document)
+                .get(document)
                 .filter(counts)
                 .any(|other| other.knew(head))
         });
@@ -264,7 +264,7 @@ impl Heads {
 impl Merged {
     /// Creates a merge result from a document list that was served earlier, without the changes
     /// that led to it.
-    pub fn of_list(list: DocumentList) -> Self {
+    pub fn for_list(list: DocumentList) -> Self {
         Self {
             list,
             ..Self::default()
@@ -317,7 +317,7 @@ impl Merged {
     pub fn served_head(&self, document: &str) -> Option<&Arc<Head>> {
         let version = self.list.version(document)?;
         self.heads
-            .of(document)
+            .get(document)
             .find(|head| head.id == version.revision)
     }
 
@@ -359,7 +359,7 @@ impl Merged {
 
         let later = self
             .heads
-            .of(&change.revision.document)
+            .get(&change.revision.document)
             .filter(|other| other.order() > change.order());
         if let Some(winner) = later.max_by_key(|other| other.order()) {
             return Some(ConflictReason::Lost(winner.clone()));

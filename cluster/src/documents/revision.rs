@@ -115,7 +115,7 @@ impl Head {
 impl ChangeRecord {
     /// Decodes the replicated record that announces a configuration document's revision. Returns
     /// `None` for a record of another kind, or an invalid one.
-    pub fn of(record: &Record) -> Option<Self> {
+    pub fn from_record(record: &Record) -> Option<Self> {
         if record.kind != RecordKind::DOCUMENT {
             return None;
         }
@@ -127,7 +127,7 @@ impl ChangeRecord {
     }
 
     pub fn id(&self) -> RecordId {
-        RecordId::of(
+        RecordId::from_name(
             RecordKind::DOCUMENT,
             format!("{}\n{}", self.document, self.node).as_bytes(),
         )

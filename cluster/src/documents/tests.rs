@@ -555,7 +555,7 @@ proptest! {
                 .version(document)
                 .is_some_and(|version| version.content == change.revision.content);
 
-            let is_replaced = merged.heads.of(document).any(|later| later.knew(&change));
+            let is_replaced = merged.heads.get(document).any(|later| later.knew(&change));
             let is_listed = merged
                 .conflicts()
                 .iter()

@@ -15,7 +15,7 @@ fn region_of(name: &str) -> &'static str {
 /// Members from `x` on are in another region, and capitals are gone.
 fn view_of(members: &str, now: Instant) -> ClusterView {
     let named: Vec<_> = members.split(' ').map(|it| (region_of(it), it)).collect();
-    let mut view = ClusterView::of("a", &named);
+    let mut view = ClusterView::new("a", &named);
     for member in view.members.values_mut() {
         if member.name.starts_with(char::is_uppercase) {
             member.liveness = MemberLiveness::Gone { since: now };

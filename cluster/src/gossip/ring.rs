@@ -161,9 +161,11 @@ impl RingChannel {
     /// goes to another representative of this region, if there are any.
     fn anyone(&self) -> GossipDestination {
         let neighbours = lock(&self.neighbours);
-        let chance = self.context.world.random_u64() as usize;
-        match neighbours.get(chance / 2 % neighbours.len().max(1)) {
-            Some(neighbour) if chance.is_multiple_of(2) => GossipDestination::Member(*neighbour),
+        let random_bits = self.context.world.random_u64() as usize;
+        match neighbours.get(random_bits / 2 % neighbours.len().max(1)) {
+            Some(neighbour) if random_bits.is_multiple_of(2) => {
+                GossipDestination::Member(*neighbour)
+            }
             Some(_) | None => GossipDestination::Anyone,
         }
     }

@@ -217,9 +217,9 @@ async fn five_nodes_in_two_regions_see_each_other_within_ten_seconds() {
 
     for node in &nodes {
         let view = node.gossip.view();
-        assert!(VisibilityMatrix::of(&view).agrees());
+        assert!(VisibilityMatrix::from_view(&view).agrees());
         assert!(
-            VisibilityMatrix::of(&view)
+            VisibilityMatrix::from_view(&view)
                 .rows
                 .values()
                 .all(Option::is_some),
@@ -329,7 +329,7 @@ async fn a_node_that_others_reach_stays_alive_without_a_direct_connection() {
     until(&nodes.each_ref(), "eu1+ eu2+ eu3+ us1+ us2+", 1).await;
 
     // The matrix shows that `eu1` considers `eu2` alive but has no link to it.
-    let matrix = VisibilityMatrix::of(&nodes[2].gossip.view());
+    let matrix = VisibilityMatrix::from_view(&nodes[2].gossip.view());
     let row = matrix.rows["eu1"].as_ref().expect("it has told its row");
     assert_eq!(
         row[..],

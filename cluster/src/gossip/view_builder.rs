@@ -274,7 +274,7 @@ impl ViewBuilder {
         }
 
         self.learn_forgotten(now);
-        let other_regions = OtherRegions::of(self, now);
+        let other_regions = OtherRegions::new(self, now);
         if other_regions.is_settled() {
             self.role.settle();
         }
@@ -423,7 +423,7 @@ impl ViewBuilder {
             let representatives = topology::representatives(&view, &name);
             let health = if own {
                 health::region_health(
-                    view.of_region(&name)
+                    view.for_region(&name)
                         .filter(|member| member.is_alive())
                         .map(|member| &member.info.health),
                 )
@@ -432,7 +432,7 @@ impl ViewBuilder {
             };
 
             let is_diskless = if own {
-                view.of_region(&name).all(|it| it.info.is_diskless)
+                view.for_region(&name).all(|it| it.info.is_diskless)
             } else {
                 other_regions.diskless.contains(&name)
             };
@@ -476,7 +476,7 @@ impl ViewBuilder {
             .linked
             .as_ref()
             .map(|linked| linked.keys().cloned().collect());
-        let row = VisibilityRow::of(&view, linked.as_ref());
+        let row = VisibilityRow::new(&view, linked.as_ref());
         view.rows.insert(Arc::clone(&self.me), row);
         view
     }

@@ -79,7 +79,7 @@ impl Keyring {
     /// Returns the keyring with these lock-outs, and with `token` as the only key for join tokens.
     pub fn after_lock_out(&self, lock_outs: LockOuts, token: SecretKey, wall: SystemTime) -> Self {
         let mut next = Self {
-            token: KeySet::of(token),
+            token: KeySet::from_key(token),
             ..self.clone()
         };
         next.history.lock_outs = lock_outs;

@@ -43,7 +43,8 @@ pub struct CertificateId(Arc<str>);
 pub struct AuthorityId {
     pub certificate: CertificateId,
     /// The beginning of its validity, in seconds since 1970.
-    pub made: u64,
+    #[serde(rename = "made")]
+    pub created_at: u64,
 }
 
 /// A verified certificate of a node.
@@ -58,7 +59,7 @@ pub struct PeerCertificate {
 }
 
 impl CertificateId {
-    pub fn of(der: &[u8]) -> Self {
+    pub fn from_der(der: &[u8]) -> Self {
         Self(
             BASE64
                 .encode(&digest::digest(&digest::SHA256, der).as_ref()[..12])
@@ -109,7 +110,7 @@ impl LockOuts {
 
 impl ReplacedAuthority {
     fn allows(&self, authority: &AuthorityId) -> bool {
-        authority.certificate == self.successor || authority.made > self.until
+        authority.certificate == self.successor || authority.created_at > self.until
     }
 }
 
@@ -119,11 +120,11 @@ mod tests {
 
     #[test]
     fn of_a_replaced_ca_only_the_listed_certificates_are_admitted() {
-        let id = |name: &str| CertificateId::of(name.as_bytes());
+        let id = |name: &str| CertificateId::from_der(name.as_bytes());
         let [old, new, later] =
             [("old", 5), ("new", 5), ("later", 6)].map(|(name, made)| AuthorityId {
                 certificate: id(name),
-                made,
+                created_at: made,
             });
 
         let (members, signers) = ([id("a")].into(), [].into());
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn replacements_on_both_sides_of_a_partition_lock_both_nodes_out() {
-        let id = |name: &str| CertificateId::of(name.as_bytes());
+        let id = |name: &str| CertificateId::from_der(name.as_bytes());
         let side = |locked_out: &str, other: &str| {
             let replaced = ReplacedAuthority {
                 number: 1,
@@ -189,7 +190,7 @@ mod tests {
                 id: id(node),
                 authorities: vec![AuthorityId {
                     certificate: id("old"),
-                    made: 5,
+                    created_at: 5,
                 }],
             })
         });

@@ -210,12 +210,12 @@ impl KeyOwners {
         let stayed = |name: &&Arc<str>| {
             **name == view.region
                 || view
-                    .of_region(name)
+                    .for_region(name)
                     .any(|member| member.liveness != MemberLiveness::Left)
         };
 
         for (name, seen) in view.regions.iter().filter(|(name, _)| stayed(name)) {
-            let alive = || view.of_region(name).filter(|member| member.is_alive());
+            let alive = || view.for_region(name).filter(|member| member.is_alive());
 
             // Draining members hand their keys over before they stop.
             let stays = |member: &&Member| {
@@ -261,7 +261,7 @@ impl KeyOwners {
         }
 
         let ours = || {
-            view.of_region(&view.region)
+            view.for_region(&view.region)
                 .filter(|member| member.liveness != MemberLiveness::Left)
         };
 

@@ -68,10 +68,10 @@ pub enum Visibility {
 impl VisibilityRow {
     /// Builds a node's report of which members it sees, from its view of the cluster. `linked` are
     /// the peers to which it has links, or `None` if that is unknown.
-    pub fn of(view: &ClusterView, linked: Option<&BTreeSet<Arc<str>>>) -> Self {
+    pub fn new(view: &ClusterView, linked: Option<&BTreeSet<Arc<str>>>) -> Self {
         let (mut alive, mut gone, mut unlinked) = (Vec::new(), Vec::new(), Vec::new());
         let mut digest = 0;
-        for member in view.of_region(&view.region) {
+        for member in view.for_region(&view.region) {
             let hash = hash(&member.name);
             match member.liveness {
                 MemberLiveness::Alive => {

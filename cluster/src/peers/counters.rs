@@ -72,7 +72,7 @@ impl RefusalCounters {
         self.0[reason as usize].fetch_add(1, Relaxed);
     }
 
-    pub fn of(&self, reason: Reason) -> u64 {
+    pub fn get(&self, reason: Reason) -> u64 {
         self.0[reason as usize].load(Relaxed)
     }
 }

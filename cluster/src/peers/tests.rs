@@ -603,7 +603,7 @@ async fn both_sides_of_a_refusal_see_the_same_reason() {
 
         let (again, counted) = (
             a.heard.refusals().len(),
-            a.peers.counts().refused.of(reason),
+            a.peers.counts().refused.get(reason),
         );
         assert!(
             (6..=14).contains(&again) && counted == again as u64,
@@ -870,7 +870,7 @@ async fn a_node_that_reaches_itself_under_another_address_stops_trying() {
     let serving = tokio::spawn(async move { peers.serve(listener).await });
     a.peers.dial_seeds(vec![behind.address()]);
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(a.peers.counts().refused.of(Reason::Itself), 1);
+    assert_eq!(a.peers.counts().refused.get(Reason::Itself), 1);
     assert!(
         a.heard.events().is_empty() && a.peers.failed_links().is_empty(),
         "no operator has to act"

@@ -129,7 +129,7 @@ pub(super) const BEFORE_MAX: usize = 8;
 
 impl RecordId {
     /// Derives the id of a named record from its kind and its name.
-    pub fn of(kind: RecordKind, name: &[u8]) -> Self {
+    pub fn from_name(kind: RecordKind, name: &[u8]) -> Self {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(&kind.0.to_le_bytes());
         context.update(name);
@@ -373,11 +373,11 @@ impl Record {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        records::read(bytes).ok().and_then(Self::of)
+        records::read(bytes).ok().and_then(Self::from_proto)
     }
 
     /// Converts a record from its wire format. Returns `None` if the record is not valid.
-    pub(super) fn of(written: proto::Record) -> Option<Self> {
+    pub(super) fn from_proto(written: proto::Record) -> Option<Self> {
         let id = RecordId(written.id.as_ref().try_into().ok()?);
         let mut groups = BTreeMap::new();
         for proto::Group {

@@ -10,7 +10,7 @@ fn wall(seconds: u64) -> SystemTime {
 }
 
 fn id(name: u8) -> RecordId {
-    RecordId::of(RecordKind::CLIENT, &[name])
+    RecordId::from_name(RecordKind::CLIENT, &[name])
 }
 
 fn edit(name: u8, groups: &[(u32, &str)], end: bool) -> RecordEdit {
@@ -293,7 +293,7 @@ fn audit_records_take_at_most_half_of_the_room() {
         let mut written = 0;
         loop {
             let edit = RecordEdit {
-                id: RecordId::of(
+                id: RecordId::from_name(
                     kind,
                     &[written as u8, (written >> 8) as u8, (written >> 16) as u8],
                 ),
@@ -461,7 +461,7 @@ fn one_change_among_many_costs_little() {
     let mut b = Node::new("b");
     for name in 0..input_size(4_000, 100_000_u32) {
         let edit = RecordEdit {
-            id: RecordId::of(RecordKind::API_KEY, &name.to_le_bytes()),
+            id: RecordId::from_name(RecordKind::API_KEY, &name.to_le_bytes()),
             ..edit(0, &[(1, &"x".repeat(300))], false)
         };
         let record = a.edit(edit, 0);

@@ -79,13 +79,14 @@ pub struct BackupLabel {
     pub region: Arc<str>,
     pub node: Arc<str>,
     /// When the backup was made, in the format of RFC 3339.
-    pub made: String,
+    #[serde(rename = "made")]
+    pub created_at: String,
 }
 
 impl BackupLabel {
     /// Reads the label of a backup file without its passphrase. `None` if the file does not begin
     /// with one.
-    pub fn of_file(disk: &dyn Disk, path: &Path) -> std::io::Result<Option<Self>> {
+    pub fn from_file(disk: &dyn Disk, path: &Path) -> std::io::Result<Option<Self>> {
         let (file, stamp) = disk.open_to_serve(&disk.real_path(path)?)?;
         let mut head = vec![0; stamp.length.min(HEAD_MAX as u64) as usize];
         file.read_at(0, &mut head)?;
@@ -263,7 +264,7 @@ impl Backup {
 
     /// Whether the node was new and did not have all records of its cluster yet.
     pub fn lacks_records(&self) -> bool {
-        self.of_node(AWAITS_RECORDS) == Some(&[1])
+        self.node_record(AWAITS_RECORDS) == Some(&[1])
     }
 
     pub fn has_documents(&self) -> bool {
@@ -280,7 +281,7 @@ impl Backup {
     }
 
     pub fn region_authority(&self, region: &str) -> Option<RegionAuthority> {
-        RegionAuthority::read(region, self.of_node(&format!("{SIGNER}{region}"))?)
+        RegionAuthority::read(region, self.node_record(&format!("{SIGNER}{region}"))?)
     }
 
     pub fn keyring(&self) -> Option<Keyring> {
@@ -296,7 +297,7 @@ impl Backup {
         )
     }
 
-    fn of_node(&self, record: &str) -> Option<&[u8]> {
+    fn node_record(&self, record: &str) -> Option<&[u8]> {
         verify_checksum(record, self.node.get(record)?)
     }
 
@@ -467,7 +468,7 @@ mod tests {
             cluster: Some("shop".into()),
             region: "eu".into(),
             node: "eu-1".into(),
-            made: "2026-01-01T00:00:00Z".into(),
+            created_at: "2026-01-01T00:00:00Z".into(),
         }
     }
 

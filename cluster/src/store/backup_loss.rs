@@ -118,7 +118,7 @@ impl Backup {
             pepper: String,
         }
 
-        let as_lookup_key = RecordId::of(RecordKind::LOOKUP_KEY, &pepper.to_bytes());
+        let as_lookup_key = RecordId::from_name(RecordKind::LOOKUP_KEY, &pepper.to_bytes());
         let is_kept = self.record(&format!("{RECORD}{as_lookup_key}")).is_some();
         let counts = |record: &Record| match record.kind {
             RecordKind::LOOKUP_KEY => true,
@@ -251,7 +251,7 @@ mod tests {
         let valid = [("{}", false)];
         for (encrypted_with, expected) in [(2, None), (1, Some(BackupLoss::Pepper))] {
             let mut later = state(2, &valid);
-            let id = RecordId::of(RecordKind::LOOKUP_KEY, &id_of(1).to_bytes());
+            let id = RecordId::from_name(RecordKind::LOOKUP_KEY, &id_of(1).to_bytes());
             add(
                 &mut later,
                 id,

@@ -75,7 +75,7 @@ impl NodeStore {
     /// Whether the keyring is on the disk, or the node has no `state_dir`.
     pub fn is_keyring_stored(&self) -> bool {
         let inner = self.inner();
-        inner.trouble == Some(StoreError::NoStateDir) || !inner.unwritten.contains(KEYRING)
+        inner.last_error == Some(StoreError::NoStateDir) || !inner.unwritten.contains(KEYRING)
     }
 
     /// Returns the keyring for a start with this one in the configuration. It replaces the stored

@@ -30,7 +30,7 @@ const LOST: &str = "lost/";
 pub struct RecordStore {
     store: Option<Box<dyn KeyValueStore>>,
     /// The storage error, if any, because of which no replicated record can be written to disk.
-    trouble: Option<StoreError>,
+    last_error: Option<StoreError>,
     /// Whether the next write has to store the format number.
     lacks_format: AtomicBool,
 }
@@ -79,10 +79,10 @@ impl RecordStore {
         }
     }
 
-    fn without_file(trouble: StoreError) -> Self {
+    fn without_file(error: StoreError) -> Self {
         Self {
             store: None,
-            trouble: Some(trouble),
+            last_error: Some(error),
             lacks_format: AtomicBool::new(false),
         }
     }
@@ -120,13 +120,13 @@ impl RecordStore {
             }
         }
 
-        if let Err(trouble) = done.and_then(|()| reader.format.check(RECORDS_FILE)) {
-            return (Self::without_file(trouble), reader.extras);
+        if let Err(error) = done.and_then(|()| reader.format.check(RECORDS_FILE)) {
+            return (Self::without_file(error), reader.extras);
         }
 
         let opened = Self {
             store: Some(store),
-            trouble: None,
+            last_error: None,
             lacks_format: AtomicBool::new(reader.format == StoredFormat::Earlier),
         };
         if reader.has_records && opened.write(reader.migrated, []).is_err() {
@@ -138,8 +138,8 @@ impl RecordStore {
     }
 
     /// Returns the storage error, if any, because of which records would not survive a restart.
-    pub fn trouble(&self) -> Option<&StoreError> {
-        self.trouble.as_ref()
+    pub fn last_error(&self) -> Option<&StoreError> {
+        self.last_error.as_ref()
     }
 
     /// Writes all of the changes or none; `None` deletes a record. Returns when they are on disk.
@@ -149,7 +149,7 @@ impl RecordStore {
         lost: impl IntoIterator<Item = &'a LostEdit>,
     ) -> Result<(), StoreError> {
         let Some(store) = &self.store else {
-            return Err(self.trouble.clone().unwrap_or(StoreError::NoStateDir));
+            return Err(self.last_error.clone().unwrap_or(StoreError::NoStateDir));
         };
 
         let records = records
@@ -357,7 +357,7 @@ mod tests {
         let record = |name: u8| {
             let groups = vec![(1, Bytes::from_static(b"x"))];
             let edit = RecordEdit {
-                id: RecordId::of(RecordKind::CLIENT, &[name]),
+                id: RecordId::from_name(RecordKind::CLIENT, &[name]),
                 kind: RecordKind::CLIENT,
                 author: "ops".into(),
                 groups,
@@ -378,7 +378,7 @@ mod tests {
         };
 
         let (record_store, read, _) = open();
-        assert!(read.is_empty() && record_store.trouble().is_none());
+        assert!(read.is_empty() && record_store.last_error().is_none());
 
         let records = [record(1), record(2)];
         let lost = LostEdit {

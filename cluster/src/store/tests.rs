@@ -286,7 +286,7 @@ fn stored_data_survives_a_restart() {
     fill(&open(&disk));
 
     let node_store = open(&disk);
-    assert_eq!(node_store.trouble(), None);
+    assert_eq!(node_store.last_error(), None);
     assert_eq!(node_store.credentials(), Some(credentials()));
     assert!(node_store.keyring() == Some(keyring()));
     assert_eq!(
@@ -367,7 +367,7 @@ fn a_full_disk_is_reported_and_writes_are_repeated() {
         Err(full.clone())
     );
     assert_eq!(
-        (node_store.credentials(), node_store.trouble()),
+        (node_store.credentials(), node_store.last_error()),
         (Some(credentials()), Some(full.clone()))
     );
     assert_eq!(
@@ -377,7 +377,7 @@ fn a_full_disk_is_reported_and_writes_are_repeated() {
 
     disk.state().room = None;
     node_store.flush().expect("there is room");
-    assert_eq!(node_store.trouble(), None);
+    assert_eq!(node_store.last_error(), None);
 
     drop(node_store);
     let node_store = open(&disk);
@@ -395,12 +395,12 @@ fn a_disk_that_turns_read_only_is_still_read() {
 
     let node_store = open(&disk);
     assert_eq!(
-        (node_store.credentials(), node_store.trouble()),
+        (node_store.credentials(), node_store.last_error()),
         (Some(credentials()), None)
     );
     assert_eq!(node_store.begin_generation(at(3)), 3);
     assert_eq!(
-        node_store.trouble(),
+        node_store.last_error(),
         Some(StoreError::NotWritable { file: file() })
     );
 }
@@ -411,14 +411,14 @@ fn a_node_starts_without_a_writable_disk() {
     disk.state().read_only = true;
     let node_store = open(&disk);
     assert_eq!(
-        node_store.trouble(),
+        node_store.last_error(),
         Some(StoreError::NotWritable { file: file() })
     );
     assert_eq!(node_store.begin_generation(at(3)), 3);
 
     let nowhere = NodeStore::open(disk, None).expect("without a folder there is no conflict");
     assert_eq!(
-        (nowhere.begin_generation(at(3)), nowhere.trouble()),
+        (nowhere.begin_generation(at(3)), nowhere.last_error()),
         (3, Some(StoreError::NoStateDir))
     );
     assert_eq!(
@@ -436,7 +436,7 @@ fn a_foreign_file_is_not_changed() {
 
         let node_store = open(&disk);
         assert_eq!(
-            node_store.trouble(),
+            node_store.last_error(),
             Some(StoreError::Damaged { file: file() })
         );
         assert_eq!(node_store.begin_generation(at(3)), 3);
@@ -495,7 +495,7 @@ fn a_damaged_record_does_not_affect_others() {
             && node_store.credentials().is_none()
     );
     assert_eq!(
-        (node_store.damaged(), node_store.trouble()),
+        (node_store.damaged(), node_store.last_error()),
         (
             [KEYRING, PEERS, CREDENTIALS].map(String::from).to_vec(),
             None
@@ -525,7 +525,7 @@ fn writes_are_atomic_when_the_power_fails() {
         );
 
         let node_store = open(&disk);
-        assert_eq!(node_store.trouble(), None, "{writes}");
+        assert_eq!(node_store.last_error(), None, "{writes}");
 
         let found = node_store.configuration().expect("one of both");
         assert!(found == b"[node]" || found == b"[new]", "{writes}");
@@ -559,7 +559,7 @@ fn a_failed_first_write_leaves_no_damaged_file() {
         let (disk, written) = first(writes);
         let node_store = open(&disk);
         assert_eq!(
-            (node_store.trouble(), node_store.credentials()),
+            (node_store.last_error(), node_store.credentials()),
             (None, written.then(credentials)),
             "{writes} of {enough}"
         );

@@ -36,7 +36,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
         };
 
         if member.source == MemberSource::Direct {
-            for other in view.of_region(region).filter(has_link) {
+            for other in view.for_region(region).filter(has_link) {
                 add(&other.name);
             }
         }
@@ -68,7 +68,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
             add(name);
         }
 
-        for other in view.of_region(region) {
+        for other in view.for_region(region) {
             add(&other.name);
         }
 
@@ -82,7 +82,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
             .regions
             .keys()
             .filter(between)
-            .flat_map(|name| view.of_region(name))
+            .flat_map(|name| view.for_region(name))
         {
             add(&other.name);
         }
@@ -93,7 +93,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     }
 
     for other in view
-        .of_region(&view.region)
+        .for_region(&view.region)
         .filter(|other| other.is_alive())
     {
         add(&other.name);
@@ -227,7 +227,7 @@ mod tests {
         let members = "eu/e1 eu/e2 eu/e3 eu/e4";
         let mut own = view("e1", members);
         for (name, linked) in [("e3", ["e1", "e4"]), ("e4", ["e1", "e2"])] {
-            let row = crate::visibility::VisibilityRow::of(
+            let row = crate::visibility::VisibilityRow::new(
                 &view(name, members),
                 Some(&linked.map(Arc::from).into()),
             );

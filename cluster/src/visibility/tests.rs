@@ -64,7 +64,7 @@ fn check(view_of_member: &str, linked: Option<&str>, names: &str, expected: &str
             .map(Arc::from)
             .collect::<BTreeSet<Arc<str>>>()
     });
-    let row = VisibilityRow::of(&view_of_member, linked.as_ref());
+    let row = VisibilityRow::new(&view_of_member, linked.as_ref());
     let read = VisibilityRow::read(&row.text());
     assert_eq!(read.as_ref(), Some(&row), "what is written is what is read");
 
@@ -119,13 +119,13 @@ fn cells_that_cannot_be_reconstructed_are_unsure() {
 #[test]
 fn rows_agree_when_all_see_the_same() {
     let mut seen = view("a b c-");
-    let row = |words: &str| VisibilityRow::of(&view(words), None);
+    let row = |words: &str| VisibilityRow::new(&view(words), None);
     seen.rows = BTreeMap::from([("a".into(), row("a b c-")), ("b".into(), row("b a c-"))]);
-    assert!(VisibilityMatrix::of(&seen).agrees());
-    assert_eq!(VisibilityMatrix::of(&seen).rows["c"], None);
+    assert!(VisibilityMatrix::from_view(&seen).agrees());
+    assert_eq!(VisibilityMatrix::from_view(&seen).rows["c"], None);
 
     seen.rows.insert("b".into(), row("b a c"));
-    assert!(!VisibilityMatrix::of(&seen).agrees());
+    assert!(!VisibilityMatrix::from_view(&seen).agrees());
 }
 
 #[test]
@@ -162,7 +162,7 @@ proptest! {
             .map(|n| format!("alive{n}"))
             .chain((0..gone).map(|n| format!("gone{n}-")))
             .collect();
-        let row = VisibilityRow::of(&view(&words.join(" ")), Some(&BTreeSet::new()));
+        let row = VisibilityRow::new(&view(&words.join(" ")), Some(&BTreeSet::new()));
         prop_assert!(row.text().len() <= ROW_MAX);
         prop_assert_eq!(VisibilityRow::read(&row.text()), Some(row));
     }

@@ -65,7 +65,7 @@ impl Assembler {
         assemble(
             Sources {
                 documents: Some(documents),
-                ..Sources::of(OwnFile::At(own))
+                ..Sources::from_source(OwnFile::At(own))
             },
             source,
             cache,
@@ -99,7 +99,7 @@ impl Assembler {
         let sources = Sources {
             documents: Some(documents),
             changed,
-            ..Sources::of(OwnFile::OfAnyNode)
+            ..Sources::from_source(OwnFile::OfAnyNode)
         };
         assemble(
             sources,
@@ -132,7 +132,7 @@ impl Assembler {
     ) -> bool {
         let sources = Sources {
             documents: Some(documents),
-            ..Sources::of(OwnFile::OfAnyNode)
+            ..Sources::from_source(OwnFile::OfAnyNode)
         };
 
         assemble(
@@ -158,7 +158,7 @@ impl Assembler {
         let mut outline = |documents: &[Document]| {
             let sources = Sources {
                 documents: Some(documents),
-                ..Sources::of(OwnFile::OfAnyNode)
+                ..Sources::from_source(OwnFile::OfAnyNode)
             };
             let (loaded, with_node_values) =
                 assemble(sources, &OnlyVariables(source), &mut self.outlines);
@@ -200,7 +200,7 @@ fn each_alone(
             documents: Some(&versions),
             changed: fallbacks.changed,
             held: (!held.is_empty()).then_some((&held, fallbacks.served)),
-            ..Sources::of(own)
+            ..Sources::from_source(own)
         };
 
         // What is built beside a closed document is right for no other configuration.
@@ -238,7 +238,7 @@ fn each_alone(
 /// Loads a configuration file with everything that it refers to.
 pub fn load(path: &Path, source: &dyn ConfigSource) -> LoadResult {
     assemble(
-        Sources::of(OwnFile::At(path)),
+        Sources::from_source(OwnFile::At(path)),
         source,
         &mut DocumentCache::default(),
     )
@@ -256,7 +256,7 @@ pub fn load_recorded(path: &Path, source: &dyn ConfigSource) -> (LoadResult, Rec
 /// directory of that file.
 pub fn load_text(name: &Path, text: &str, source: &dyn ConfigSource) -> LoadResult {
     assemble(
-        Sources::of(OwnFile::Text(name, text)),
+        Sources::from_source(OwnFile::Text(name, text)),
         source,
         &mut DocumentCache::default(),
     )
@@ -279,7 +279,7 @@ struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    fn of(own: OwnFile<'a>) -> Self {
+    fn from_source(own: OwnFile<'a>) -> Self {
         Self {
             own,
             documents: None,
@@ -325,7 +325,7 @@ impl<'s> DocumentSources<'s> {
         }
     }
 
-    fn of(&self, document: &str) -> &RecordingSource<'s> {
+    fn get(&self, document: &str) -> &RecordingSource<'s> {
         self.kept.get(document).unwrap_or(&self.live)
     }
 }
@@ -386,7 +386,7 @@ fn assemble(
 
     let outcome = read_and_check(sources, source, cache);
     if may_amend && outcome.loaded.gateway.is_some() {
-        cache.latest = Latest::of(&outcome, cache).map(Box::new);
+        cache.latest = Latest::new(&outcome, cache).map(Box::new);
     }
 
     (outcome.loaded, outcome.with_node_values)
@@ -529,7 +529,7 @@ fn build(
 fn named_by_own_file(sources: Sources<'_>, source: &DocumentSources<'_>) -> Vec<OwnResource> {
     let mut r = ConfigReader::new(&source.live);
     build(
-        Sources::of(sources.own),
+        Sources::from_source(sources.own),
         source,
         &mut DocumentCache::default(),
         &mut r,
@@ -579,7 +579,7 @@ fn build_from_documents(
     r.carried = CarriedFiles::new(documents);
     let mut check = |document: &Document, r: &mut ConfigReader<'_>| {
         let has_redis = (&*document.name != MAIN_DOCUMENT).then_some(r.has_redis);
-        let source = source.of(&document.name);
+        let source = source.get(&document.name);
         let Some(known) = cache.take(document, has_redis, source) else {
             return r.in_document(&document.name, |r| {
                 check_document(document, source, cache, r)
@@ -678,7 +678,7 @@ fn check_document(
     cache: &DocumentCache,
     r: &mut ConfigReader<'_>,
 ) -> CheckedDocument {
-    let (mut part, findings) = Findings::of(r, |r| {
+    let (mut part, findings) = Findings::new(r, |r| {
         let tables = match check_document_name(&document.name).and(document.content.validate()) {
             Ok(()) => SharedTables::read(document, r),
             Err(why) => {

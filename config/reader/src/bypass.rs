@@ -7,7 +7,7 @@
 pub(crate) mod entrances;
 pub(crate) mod reach;
 
-use crate::trespass::COMPARISONS_MAX;
+use crate::ownership::COMPARISONS_MAX;
 use config::{
     AccessKey, AccessKeys, BodyOperations, HostPattern, ListenerConfig, ListenerName, Route,
     RouteAction, ServiceConfig,
@@ -46,7 +46,7 @@ impl Mark {
     /// The mark of what a fixed refusal, or a closed list of operations, keeps all callers from.
     pub(crate) const REFUSAL: Self = Self::OwnGuard(AccessKey::Allow);
 
-    pub(crate) fn of(
+    pub(crate) fn new(
         route: &Route,
         listeners: &[Arc<ListenerConfig>],
     ) -> impl Iterator<Item = Self> + use<> {
@@ -118,7 +118,7 @@ pub(crate) fn find<'g>(
     let marks: BTreeSet<Mark> = routes()
         .filter(|route| route.has_content())
         .flat_map(variants)
-        .flat_map(|route| Mark::of(route, listeners))
+        .flat_map(|route| Mark::new(route, listeners))
         .chain(refused.first().and(Some(Mark::REFUSAL)))
         .collect();
     let lacked_marks = |route| Mark::lacked_by(route, listeners).filter(|it| marks.contains(it));
@@ -140,7 +140,8 @@ pub(crate) fn find<'g>(
         .flat_map(|it| lacked_marks(it.variant))
         .collect();
     let protected = reaches.iter().filter(|reach| {
-        is_refusal(reach.route) || Mark::of(reach.variant, listeners).any(|it| lacked.contains(&it))
+        is_refusal(reach.route)
+            || Mark::new(reach.variant, listeners).any(|it| lacked.contains(&it))
     });
     let (all, guarded) = (
         ReachIndex::new(&reaches),
@@ -325,7 +326,7 @@ fn is_bypass<'g>(
             && counts(other.route)
             && is_as_protected_as(other)
     });
-    CommonRequests::of(&protected.sent, &open.sent)
+    CommonRequests::new(&protected.sent, &open.sent)
         .is_some_and(|both| !both.are_matched_by(exceptions.map(|other| &*other.sent)))
 }
 

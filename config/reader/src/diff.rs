@@ -153,7 +153,7 @@ impl StartupSettings {
             node: gateway.node.clone(),
             cluster: gateway.cluster.clone(),
             admin: gateway.admin.clone(),
-            watched: WatchedObjects::of(gateway),
+            watched: WatchedObjects::from_gateway(gateway),
         }
     }
 
@@ -164,7 +164,7 @@ impl StartupSettings {
         let new_node = &new.node;
         let old_cluster = self.cluster.as_ref().map(ClusterConfig::at_startup);
         let new_cluster = new.cluster.as_ref().map(ClusterConfig::at_startup);
-        let new_watched = WatchedObjects::of(new);
+        let new_watched = WatchedObjects::from_gateway(new);
         let watches_other_objects = new_watched.is_some() && new_watched != self.watched;
 
         let parts = [

@@ -20,10 +20,10 @@ pub mod file;
 mod findings;
 mod loader;
 mod own_pages;
+mod ownership;
 mod pack;
 mod sections;
 pub mod shared_definitions;
-mod trespass;
 
 pub use assembly::{Assembler, LoadResult, load, load_recorded, load_text};
 pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, node_identity};
@@ -32,5 +32,5 @@ pub use diff::{
     opened_routes, silently_opened_routes, taken_ids,
 };
 pub use file::{json_schema::json_schema, manual::manual};
+pub use ownership::{ownership_violations, ownership_violations_of_undo};
 pub use pack::{PackedDocument, pack_document};
-pub use trespass::{trespasses, trespasses_of_undo};

@@ -26,7 +26,7 @@ pub struct FormatRules {
 }
 
 impl FormatRules {
-    pub(super) fn of(&self, format: &str) -> Strictness {
+    pub(super) fn get(&self, format: &str) -> Strictness {
         self.single.get(format).copied().unwrap_or(self.default)
     }
 }

@@ -244,7 +244,7 @@ pub fn parse_text(text: &str) -> Result<Value, FileMistake> {
     let is_json = text.trim_start()[1..].trim_start().starts_with('"');
     serde_json::from_str(text).or_else(|error| {
         if is_json {
-            Err(FileMistake::of_json(
+            Err(FileMistake::from_json(
                 &error,
                 "invalid JSON",
                 "fix the syntax error in the file",

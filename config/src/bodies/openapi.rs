@@ -119,7 +119,7 @@ pub struct ApiForm {
 impl ApiDocument {
     /// Compiles an OpenAPI document from its parsed files. The error is a message and a hint for
     /// the operator.
-    pub fn of_files(
+    pub fn from_files(
         file: &str,
         files: &JsonFiles,
         rules: &DocumentRules,
@@ -270,7 +270,7 @@ impl ApiOperation {
     pub fn checked_by_type(&self) -> impl Iterator<Item = &str> {
         let is_other = |body: &&ApiBody| {
             body.form.is_none()
-                && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json)
+                && BodyFormat::from_media_type(&body.media_type) != Some(BodyFormat::Json)
         };
 
         self.bodies
@@ -296,7 +296,7 @@ impl ApiBody {
         schemas: &mut SchemaCompiler<'f>,
         gaps: &mut Vec<String>,
     ) -> Self {
-        let format = BodyFormat::of_media_type(&media_type);
+        let format = BodyFormat::from_media_type(&media_type);
         let written = content.get("schema");
         let is_file = written
             .resolved()

@@ -52,7 +52,7 @@ pub enum ViolationKind {
 
 impl SchemaViolation {
     /// Returns a violation of the body as a whole.
-    pub fn of_body(detail: impl Into<String>) -> Self {
+    pub fn for_body(detail: impl Into<String>) -> Self {
         Self {
             pointer: String::new(),
             detail: detail.into(),
@@ -64,7 +64,7 @@ impl SchemaViolation {
 impl BodySchema {
     /// Compiles the JSON Schema in the main file, with the files that it refers to. The error is a
     /// sentence for the operator.
-    pub fn of_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
+    pub fn from_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
         let root = files.root().value;
         if root.get("openapi").is_some() {
             return Err("the file is an OpenAPI document; use `openapi` instead".to_string());
@@ -114,7 +114,7 @@ impl BodySchema {
     }
 
     /// Compiles a schema of draft 2020-12 that refers only to itself.
-    pub(super) fn of_value(
+    pub(super) fn from_value(
         schema: &Value,
         patterns: &PatternCache,
         formats: &FormatRules,
@@ -160,14 +160,14 @@ impl BodySchema {
     pub fn violations(&self, text: &[u8], max: usize) -> Vec<SchemaViolation> {
         let Ok(document) = JsonText::parse(text) else {
             let detail = "contains an out-of-range number or an unpaired surrogate";
-            return vec![SchemaViolation::of_body(detail)];
+            return vec![SchemaViolation::for_body(detail)];
         };
 
         if let Some(max) = self.depth_max
             && schema_depth::depth_of(text) > max
         {
             let detail = format!("is nested more than {max} levels deep");
-            return vec![SchemaViolation::of_body(detail)];
+            return vec![SchemaViolation::for_body(detail)];
         }
 
         looking_pattern::renew_work();
@@ -198,7 +198,7 @@ impl BodySchema {
 
         // The bound of work may fall otherwise the second time.
         if found.is_empty() {
-            vec![SchemaViolation::of_body("is too complex to validate")]
+            vec![SchemaViolation::for_body("is too complex to validate")]
         } else {
             found
         }
@@ -331,7 +331,7 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
         .map(String::from)
         .collect::<Vec<_>>()
     {
-        match (formats.of(&name), lenient_check(&name)) {
+        match (formats.get(&name), lenient_check(&name)) {
             (Strictness::None, _) => options = options.with_format(name, |_| true),
             (Strictness::Lenient, Some(check)) => options = options.with_format(name, check),
             (Strictness::Lenient, None) | (Strictness::Strict, _) => {}

@@ -87,7 +87,7 @@ pub enum TemplateFailure {
 impl BodyFormat {
     /// Returns the format of bodies of a media type, if it is JSON, a form or XML. `media_type` has
     /// no parameters, and is in lower case.
-    pub fn of_media_type(media_type: &str) -> Option<Self> {
+    pub fn from_media_type(media_type: &str) -> Option<Self> {
         match media_type {
             "application/json" | "text/json" => Some(Self::Json),
             "application/x-www-form-urlencoded" => Some(Self::Form),
@@ -140,7 +140,7 @@ impl BodyTemplate {
 
         let mut environment = environment(format);
         if let Err(error) = environment.add_template_owned(NAME, source.to_string()) {
-            return Err(vec![mistakes::of_syntax(&error, &source)]);
+            return Err(vec![mistakes::from_syntax(&error, &source)]);
         }
 
         let template = environment.get_template(NAME).expect("it was just added");
@@ -151,7 +151,7 @@ impl BodyTemplate {
 
         let label = content_type.to_str().unwrap_or_default();
         let is_xml =
-            BodyFormat::of_media_type(&BodyFormat::media_type(label)) == Some(BodyFormat::Xml);
+            BodyFormat::from_media_type(&BodyFormat::media_type(label)) == Some(BodyFormat::Xml);
         if format == BodyFormat::Json {
             found.extend(mistakes::malformed_json(&source));
         } else if is_xml {
@@ -169,7 +169,7 @@ impl BodyTemplate {
         let guarded = strictness::rewritten(&nesting::with_stored_values(&source));
         if guarded != *source {
             let added = environment.add_template_owned(NAME, guarded);
-            added.map_err(|error| vec![mistakes::of_syntax(&error, &source)])?;
+            added.map_err(|error| vec![mistakes::from_syntax(&error, &source)])?;
         }
 
         let variables = names

@@ -311,7 +311,7 @@ impl Compiler<'_> {
         }
 
         match &mut node.expr {
-            Expr::Literal(literal) => Ok(ValueType::of(literal.to_val().get_type())),
+            Expr::Literal(literal) => Ok(ValueType::from_type(literal.to_val().get_type())),
             Expr::Ident(name) => {
                 let name = name.clone();
                 self.check_name(node, &name)
@@ -509,7 +509,7 @@ impl Compiler<'_> {
             if args.iter().any(ValueType::is_open) {
                 compare_strictly(call);
             }
-            return value_type::of_operator(&name, &args)
+            return value_type::from_operator(&name, &args)
                 .map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
         }
 
@@ -517,7 +517,7 @@ impl Compiler<'_> {
             return self.check_matches(call, &args, id);
         }
 
-        match value_type::of_function(&name, is_member, &args) {
+        match value_type::from_function(&name, is_member, &args) {
             // A text of a few bytes can ask `format` for a billion digits.
             Ok(_) if name == "format" => self.error(
                 codes::EXPRESSION_NAME,
@@ -575,7 +575,7 @@ impl Compiler<'_> {
             && let ("decode", Some(target), [inner]) =
                 (&*call.func_name, &call.target, &call.args[..])
             && let Expr::Ident(namespace) = &target.expr
-            && let Some(named) = Encoding::of_namespace(namespace)
+            && let Some(named) = Encoding::for_namespace(namespace)
         {
             (written, encoding) = (inner, Some(named));
         }

@@ -49,7 +49,7 @@ pub struct HmacKey {
 
 impl Encoding {
     /// Returns the encoding that the function `NAMESPACE.decode` reads.
-    pub(super) fn of_namespace(namespace: &str) -> Option<Self> {
+    pub(super) fn for_namespace(namespace: &str) -> Option<Self> {
         match namespace {
             "base64" | "base64url" => Some(Self::Base64),
             "hex" => Some(Self::Hex),

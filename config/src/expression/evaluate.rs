@@ -154,12 +154,12 @@ impl Names<'_> {
                     .map(|text| Box::new(CelString::from(&**text)) as _),
             ),
             (InputValue::Number(number), _) => Box::new(CelInt::from(number)),
-            (InputValue::Json(json), _) => of_json(json, CelString::from),
+            (InputValue::Json(json), _) => from_json(json, CelString::from),
             (InputValue::Parts(parts), _) => {
                 let part = parts.along(&read.steps, WORK_MAX);
                 let length = part.as_ref().map_or(WORK_MAX + 1, |(_, length)| *length);
                 let (json, _) = self.work.add_bytes(length).then_some(part)??;
-                of_json(&json, |text| CelString::from(text.to_string()))
+                from_json(&json, |text| CelString::from(text.to_string()))
             }
         };
 
@@ -226,7 +226,7 @@ fn list<'v>(entries: impl Iterator<Item = Box<dyn Val + 'v>>) -> Box<dyn Val + '
     Box::new(CelList::from(entries.collect::<Vec<_>>()))
 }
 
-fn of_json<'j, 'v>(json: &'j Json, string: fn(&'j str) -> CelString<'v>) -> Box<dyn Val + 'v> {
+fn from_json<'j, 'v>(json: &'j Json, string: fn(&'j str) -> CelString<'v>) -> Box<dyn Val + 'v> {
     match json {
         Json::Null => Box::new(CelNull),
         Json::Bool(flag) => Box::new(CelBool::from(*flag)),
@@ -236,11 +236,11 @@ fn of_json<'j, 'v>(json: &'j Json, string: fn(&'j str) -> CelString<'v>) -> Box<
             _ => Box::new(CelDouble::from(number.as_f64().unwrap_or(f64::NAN))),
         },
         Json::String(text) => Box::new(string(text)),
-        Json::Array(entries) => list(entries.iter().map(|entry| of_json(entry, string))),
+        Json::Array(entries) => list(entries.iter().map(|entry| from_json(entry, string))),
         Json::Object(members) => {
             let members = members
                 .iter()
-                .map(|(name, value)| (CelMapKey::String(string(name)), of_json(value, string)));
+                .map(|(name, value)| (CelMapKey::String(string(name)), from_json(value, string)));
             Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
         }
     }

@@ -25,8 +25,8 @@ impl ValueType {
         Other(name.into())
     }
 
-    pub(super) fn of(declared: &Type) -> Self {
-        let inner = || Box::new(declared.parameters().next().map_or(Any, Self::of));
+    pub(super) fn from_type(declared: &Type) -> Self {
+        let inner = || Box::new(declared.parameters().next().map_or(Any, Self::from_type));
         match declared.kind() {
             Kind::Dyn | Kind::Any | Kind::TypeParam => Any,
             Kind::List => List(inner()),
@@ -104,7 +104,7 @@ impl fmt::Display for ValueType {
 }
 
 /// Returns the result type of an operator, or `None` if it takes no such arguments.
-pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
+pub(super) fn from_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
     let boolean = || ValueType::named("bool");
     let calculated = |a: &ValueType, b: &ValueType, names: &[&str]| {
         (a.fits(b) && a.may_be(names) && b.may_be(names))
@@ -161,7 +161,7 @@ pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
 
 /// Returns the result type of a function. The first of `args` is the target of a member function.
 /// The error lists the forms that the function has.
-pub(super) fn of_function(
+pub(super) fn from_function(
     name: &str,
     is_member: bool,
     args: &[ValueType],
@@ -182,12 +182,12 @@ pub(super) fn of_function(
         .into_iter()
         .flat_map(|function| function.overloads())
     {
-        let declared: Vec<_> = overload.arg_types().map(ValueType::of).collect();
+        let declared: Vec<_> = overload.arg_types().map(ValueType::from_type).collect();
         if overload.is_member_function() == is_member
             && declared.len() == args.len()
             && declared.iter().zip(args).all(|(a, b)| a.fits(b))
         {
-            results.push(ValueType::of(overload.result_type()));
+            results.push(ValueType::from_type(overload.result_type()));
         }
 
         forms.push(call_text(name, overload.is_member_function(), &declared));

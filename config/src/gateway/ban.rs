@@ -54,7 +54,7 @@ impl BanCause {
     /// Returns `None` for a code that a ban rule cannot count. It can count all errors that the
     /// caller causes, except the refusal by a ban and errors for a request head that cannot be
     /// parsed.
-    pub fn of_code(code: ErrorCode) -> Option<Self> {
+    pub fn from_code(code: ErrorCode) -> Option<Self> {
         match code {
             ErrorCode::Banned
             | ErrorCode::HeadTooSlow
@@ -119,7 +119,7 @@ mod tests {
         for code in ErrorCode::all() {
             let is_counted = code.as_str().starts_with("E4") && !uncounted.contains(&code.as_str());
             assert_eq!(
-                BanCause::of_code(code),
+                BanCause::from_code(code),
                 is_counted.then_some(BanCause::Code(code)),
                 "{code}"
             );

@@ -273,7 +273,7 @@ impl Route {
         };
 
         Some(
-            CommonRequests::of(&whole, &self.matcher).map_or(matcher.clone(), |common| {
+            CommonRequests::new(&whole, &self.matcher).map_or(matcher.clone(), |common| {
                 RouteMatcher {
                     path: common.path,
                     ..matcher

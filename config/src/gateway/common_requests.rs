@@ -22,7 +22,7 @@ pub struct CommonRequests<'a> {
 
 impl<'a> CommonRequests<'a> {
     /// Returns the requests that match both `a` and `b`, or `None` if there are none.
-    pub fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
+    pub fn new(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
         if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
             return None;
         }

@@ -86,7 +86,7 @@ impl FixedVerdict {
 impl EnvoyRate {
     /// Converts a limit into Envoy's requests per unit. A rate uses the shortest unit that is not
     /// shorter than its own period: `5/10s` is 30 a minute.
-    pub fn of(limit: &Limit) -> Self {
+    pub fn from_limit(limit: &Limit) -> Self {
         use EnvoyUnit::{Day, Hour, Minute, Month, Second, Week, Year};
         const DAY: u128 = 86_400;
         const UNITS: [(EnvoyUnit, u128); 7] = [

@@ -32,7 +32,7 @@ pub enum VaultIdentity {
 
 impl VaultIdentity {
     /// The identity of a virtual machine.
-    pub fn of_machine(client_id: Option<Arc<str>>) -> ManagedIdentity {
+    pub fn for_machine(client_id: Option<Arc<str>>) -> ManagedIdentity {
         ManagedIdentity {
             resource: "".into(),
             client_id,

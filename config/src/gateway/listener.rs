@@ -147,7 +147,7 @@ pub struct ListenerTls {
 
 impl ListenerTls {
     /// Returns TLS settings whose only certificates are those from Kubernetes objects.
-    pub fn of_objects(by_host: HostCertificates) -> Self {
+    pub fn for_objects(by_host: HostCertificates) -> Self {
         Self {
             certificates: Vec::new(),
             acme: Vec::new(),

@@ -59,7 +59,7 @@ pub struct RouteImportance {
 }
 
 impl RouteImportance {
-    pub fn of_plan(&self, plan: Option<&str>) -> Importance {
+    pub fn for_plan(&self, plan: Option<&str>) -> Importance {
         plan.and_then(|plan| self.plans.get(plan))
             .copied()
             .unwrap_or(self.default)

@@ -21,7 +21,7 @@ impl PathGroups {
     /// Collects the named groups of a `path_regex` that can be used as captures. Groups named like
     /// a capture of `path`, or like a reserved placeholder such as `{host}`, are left out. `None`
     /// if no group remains.
-    pub fn of(regex: &Regex, path: &PathPattern) -> Option<Self> {
+    pub fn new(regex: &Regex, path: &PathPattern) -> Option<Self> {
         let is_free = |name: &&str| {
             RequestVariable::from_name(name).is_none_or(RequestVariable::yields_to_groups)
                 && !path.capture_names().any(|own| own == *name)
@@ -143,7 +143,7 @@ mod tests {
             ("^/(?<a>..).*$", "/%20", None),
         ] {
             let groups =
-                PathGroups::of(&Regex::new(regex).expect("an expression"), &any).expect("a group");
+                PathGroups::new(&Regex::new(regex).expect("an expression"), &any).expect("a group");
             assert_eq!(groups.capture(path, "a"), expected, "{regex} {path}");
         }
     }

@@ -339,7 +339,7 @@ pub fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathTemplate
                 ));
             }
 
-            let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() {
+            let name = if crate::ValueTemplatePart::from_prefixed_name(name).is_some() {
                 name.into()
             } else {
                 capture_name(name, at + 1)?

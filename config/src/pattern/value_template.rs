@@ -61,7 +61,7 @@ pub fn value_placeholder(
 /// What a name in braces stands for. A capture of the route's path takes precedence over a request
 /// variable of the same name.
 pub fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplatePart> {
-    if let Some(part) = ValueTemplatePart::of_prefixed_name(name) {
+    if let Some(part) = ValueTemplatePart::from_prefixed_name(name) {
         Some(part)
     } else if is_capture_name(name) && path.capture_names().any(|known| known == name) {
         Some(ValueTemplatePart::Capture(name.into()))
@@ -72,14 +72,14 @@ pub fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplatePart> 
 
 /// Whether a name in braces is a placeholder on any route, such as `host` or `claim.sub`.
 pub fn is_request_value(name: &str) -> bool {
-    ValueTemplatePart::of_prefixed_name(name).is_some()
+    ValueTemplatePart::from_prefixed_name(name).is_some()
         || RequestVariable::from_name(name).is_some()
 }
 
 impl ValueTemplatePart {
     /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if
     /// it is not a valid one.
-    pub fn of_prefixed_name(name: &str) -> Option<Self> {
+    pub fn from_prefixed_name(name: &str) -> Option<Self> {
         let (prefix, name) = name
             .split_once('.')
             .filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;

@@ -17,7 +17,7 @@ pub(super) struct MixedCase {
 
 impl MixedCase {
     /// Builds the data for case-insensitive lookups. `None` if no route ignores case.
-    pub(super) fn of(routes: &[Arc<Route>]) -> Option<Self> {
+    pub(super) fn from_routes(routes: &[Arc<Route>]) -> Option<Self> {
         let exact = routes.iter().filter(|route| !route.matcher.ignores_case);
         let regexes = exact.filter_map(|route| {
             Some((route.index, in_any_case(route.matcher.path_regex.as_ref()?)))

@@ -28,7 +28,7 @@ pub(super) struct UnplainRoutes {
 }
 
 impl UnplainRoutes {
-    pub(super) fn of(routes: &[Arc<Route>]) -> Option<Box<Self>> {
+    pub(super) fn from_routes(routes: &[Arc<Route>]) -> Option<Box<Self>> {
         let mut found: Option<Box<Self>> = None;
         for (position, route) in (0..).zip(routes) {
             let matcher = &route.matcher;

@@ -49,7 +49,7 @@ const TURNS_ALONE: usize = 2;
 const RIVAL_WAIT: Duration = Duration::from_millis(500);
 
 /// The pause after this node has failed to store the record of its attempt to order a certificate.
-const TROUBLE_WAIT: Duration = Duration::from_secs(10);
+const ERROR_WAIT: Duration = Duration::from_secs(10);
 
 /// How long the CA's renewal advice (RFC 9773) is cached if the CA names no time, in seconds.
 /// `ADVICE_KEPT_BOUNDS` clamps any such time.
@@ -166,7 +166,7 @@ impl Acme {
         });
 
         if stored.is_err() {
-            return sleep(TROUBLE_WAIT).await;
+            return sleep(ERROR_WAIT).await;
         }
         if self.member.is_some() {
             sleep(RIVAL_WAIT).await;

@@ -29,7 +29,8 @@ pub struct BackupReport {
     /// When the first backup was tried, in seconds since 1970.
     pub since: u64,
     /// When the latest good backup was made.
-    pub made: Option<u64>,
+    #[serde(rename = "made")]
+    pub created_at: Option<u64>,
     /// Why the last attempt has failed.
     pub failure: Option<String>,
     /// What the state lacks of the latest good backup, and how to restore it.
@@ -63,7 +64,8 @@ impl BackupReport {
 
     fn delay(&self, wall: SystemTime) -> Option<String> {
         let every = Duration::from_secs(self.every_s?);
-        let last = UNIX_EPOCH.checked_add(Duration::from_secs(self.made.unwrap_or(self.since)))?;
+        let last =
+            UNIX_EPOCH.checked_add(Duration::from_secs(self.created_at.unwrap_or(self.since)))?;
         (wall.duration_since(last).ok()?.saturating_sub(every) > every / 4 + GRACE).then(|| {
             format!(
                 "expected a backup to {} every {}, but none has been made since {}; if backups \
@@ -84,7 +86,7 @@ mod tests {
     fn a_daily_backup_is_overdue_after_30_hours_and_one_without_an_interval_never() {
         let daily = BackupReport {
             every_s: Some(86_400),
-            made: Some(0),
+            created_at: Some(0),
             ..BackupReport::default()
         };
         let after = |report: &BackupReport, hours: u64| {
@@ -100,7 +102,7 @@ mod tests {
         assert_eq!(
             after(
                 &BackupReport {
-                    made: None,
+                    created_at: None,
                     ..daily.clone()
                 },
                 31

@@ -66,7 +66,7 @@ impl AmqpFailure {
         }
     }
 
-    pub(super) fn of_link(error: &impl LibraryError) -> Self {
+    pub(super) fn from_link(error: &impl LibraryError) -> Self {
         Self::new("link closed", error)
     }
 }
@@ -121,7 +121,7 @@ pub(super) trait LibraryError: Display {
     fn failure_cause(&self) -> FailureCause<'_>;
 }
 
-fn of_connection(reason: &ConnectionStopReason) -> FailureCause<'_> {
+fn for_connection(reason: &ConnectionStopReason) -> FailureCause<'_> {
     match reason {
         ConnectionStopReason::ClosedWithError(error)
         | ConnectionStopReason::RemoteClosedWithError(error) => FailureCause::Broker(error),
@@ -129,11 +129,11 @@ fn of_connection(reason: &ConnectionStopReason) -> FailureCause<'_> {
     }
 }
 
-fn of_session(reason: &SessionStopReason) -> FailureCause<'_> {
+fn for_session(reason: &SessionStopReason) -> FailureCause<'_> {
     match reason {
         SessionStopReason::EndedWithError(error)
         | SessionStopReason::RemoteEndedWithError(error) => FailureCause::Broker(error),
-        SessionStopReason::ConnectionStopped(reason) => of_connection(reason),
+        SessionStopReason::ConnectionStopped(reason) => for_connection(reason),
         SessionStopReason::Ended | SessionStopReason::RemoteEnded => FailureCause::Stopped,
     }
 }
@@ -167,7 +167,7 @@ impl LibraryError for BeginError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::RemoteEndedWithError(error) => FailureCause::Broker(error),
-            Self::ConnectionStopped(reason) => of_connection(reason),
+            Self::ConnectionStopped(reason) => for_connection(reason),
             _ => FailureCause::Other,
         }
     }
@@ -177,7 +177,7 @@ impl LibraryError for session::Error {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::RemoteEndedWithError(error) => FailureCause::Broker(error),
-            Self::ConnectionStopped(reason) => of_connection(reason),
+            Self::ConnectionStopped(reason) => for_connection(reason),
             _ => FailureCause::Other,
         }
     }
@@ -187,7 +187,7 @@ impl LibraryError for SenderAttachError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::RemoteClosedWithError(error) => FailureCause::Broker(error),
-            Self::SessionStopped(reason) => of_session(reason),
+            Self::SessionStopped(reason) => for_session(reason),
             _ => FailureCause::Other,
         }
     }
@@ -197,7 +197,7 @@ impl LibraryError for ReceiverAttachError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::RemoteClosedWithError(error) => FailureCause::Broker(error),
-            Self::SessionStopped(reason) => of_session(reason),
+            Self::SessionStopped(reason) => for_session(reason),
             _ => FailureCause::Other,
         }
     }
@@ -209,7 +209,7 @@ impl LibraryError for DetachError {
             Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => {
                 FailureCause::Broker(error)
             }
-            Self::SessionStopped(reason) => of_session(reason),
+            Self::SessionStopped(reason) => for_session(reason),
             _ => FailureCause::Other,
         }
     }
@@ -221,7 +221,7 @@ impl LibraryError for LinkStateError {
             Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => {
                 FailureCause::Broker(error)
             }
-            Self::SessionStopped(reason) => of_session(reason),
+            Self::SessionStopped(reason) => for_session(reason),
             _ => FailureCause::Other,
         }
     }
@@ -230,7 +230,7 @@ impl LibraryError for LinkStateError {
 impl LibraryError for IllegalLinkStateError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
-            Self::SessionStopped(reason) => of_session(reason),
+            Self::SessionStopped(reason) => for_session(reason),
             Self::IllegalState => FailureCause::Other,
         }
     }
@@ -289,7 +289,7 @@ mod tests {
             definitions::Error::new(LinkError::DetachForced, Some(text.to_string()), None)
         };
 
-        let idle = AmqpFailure::of_link(&RecvError::LinkStateError(
+        let idle = AmqpFailure::from_link(&RecvError::LinkStateError(
             LinkStateError::RemoteClosedWithError(said("idle")),
         ));
         assert_eq!(
@@ -306,7 +306,7 @@ mod tests {
         );
 
         let stopped =
-            AmqpFailure::of_link(&DetachError::SessionStopped(SessionStopReason::RemoteEnded));
+            AmqpFailure::from_link(&DetachError::SessionStopped(SessionStopReason::RemoteEnded));
         assert_eq!(
             (&*stopped.message, stopped.is_forced_detach),
             (ENDED, false)

@@ -204,7 +204,7 @@ fn token_keeper(settings: &AmqpQueue, world: &dyn World) -> Option<Arc<TokenKeep
     let AmqpSignIn::Token(credentials) = &settings.sign_in else {
         return None;
     };
-    TokenKeeper::of(credentials, None, world.now())
+    TokenKeeper::new(credentials, None, world.now())
 }
 
 fn load_tls(

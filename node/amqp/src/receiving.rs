@@ -137,7 +137,7 @@ impl AmqpClient<'_> {
                         Err(RecvError::MessageDecode(error)) => {
                             (error.info, format!("cannot decode the message: {}", error.source))
                         }
-                        Err(error) => return Err(AmqpFailure::of_link(&error)),
+                        Err(error) => return Err(AmqpFailure::from_link(&error)),
                     };
 
                     self.queue.report(format!("dead-lettered a message: {why}"));

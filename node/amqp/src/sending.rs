@@ -59,7 +59,7 @@ impl AmqpClient<'_> {
                     Ok(Some(why)) => return why,
                     Ok(None) | Err(_) => continue,
                 },
-                detached = sender.on_detach() => return AmqpFailure::of_link(&detached),
+                detached = sender.on_detach() => return AmqpFailure::from_link(&detached),
                 Some(next) = outgoing.recv() => next,
             };
 
@@ -74,7 +74,7 @@ impl AmqpClient<'_> {
                         _ = reply.send(Err(QueueRefusal::TooLarge));
                         continue;
                     }
-                    Ok(Err(error)) => return AmqpFailure::of_link(&error),
+                    Ok(Err(error)) => return AmqpFailure::from_link(&error),
                     Err(_) => {
                         return format!(
                             "the broker accepted no messages for {wait:?}; it may be out of \
@@ -88,7 +88,7 @@ impl AmqpClient<'_> {
             confirmations.spawn(async move {
                 let outcome = match timeout(wait, confirmation).await {
                     Ok(Ok(outcome)) => outcome,
-                    Ok(Err(error)) => return Some(AmqpFailure::of_link(&error)),
+                    Ok(Err(error)) => return Some(AmqpFailure::from_link(&error)),
                     Err(_) => {
                         return Some(
                             format!("the broker did not confirm a message within {wait:?}").into(),

@@ -138,7 +138,8 @@ pub struct AuditLogEntry {
     /// The method and path of the audited admin API request.
     pub what: String,
     /// The admin API path of the resource that the audited request created.
-    pub made: Option<String>,
+    #[serde(rename = "made")]
+    pub created: Option<String>,
     /// An object with `from` and `to` for each value that the audited command changed. Other values
     /// describe the command.
     pub changed: Option<Map<String, Value>>,

@@ -53,7 +53,7 @@ pub struct JudgedRequest {
 }
 
 impl ImpactReport {
-    pub fn of(requests: impl Iterator<Item = JudgedRequest>) -> Self {
+    pub fn from_requests(requests: impl Iterator<Item = JudgedRequest>) -> Self {
         let mut report = Self::default();
         let mut findings = BTreeMap::new();
         for JudgedRequest {

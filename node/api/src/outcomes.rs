@@ -277,7 +277,7 @@ impl AddAssign for OutcomeRates {
 }
 
 impl Reason {
-    pub fn of_text(text: impl Into<String>) -> Self {
+    pub fn from_text(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
             ..Self::default()

@@ -45,7 +45,8 @@ pub struct QueueReport {
     pub last_error: Option<String>,
     pub last_error_ago_ms: Option<u64>,
     /// The message totals of the queue on this node's disk.
-    pub books: Option<Books>,
+    #[serde(rename = "books")]
+    pub counters: Option<QueueCounters>,
     /// Whether the queue has lost messages since the node started.
     pub has_lost: bool,
     /// How many messages the running admin commands on this queue have dealt with.
@@ -59,7 +60,7 @@ pub struct QueueReport {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "QueueBooks")]
-pub struct Books {
+pub struct QueueCounters {
     pub taken: u64,
     pub delivered: u64,
     pub discarded: u64,

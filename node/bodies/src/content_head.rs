@@ -38,7 +38,7 @@ pub struct ContentHead {
 }
 
 impl ContentHead {
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         let only = |name: HeaderName, absent: &'static str| {
             let mut lines = headers.get_all(name).into_iter();
             let Some(first) = lines.next() else {
@@ -56,14 +56,14 @@ impl ContentHead {
             .and_then(|name| MessageCoding::named(name.trim_start_matches("x-").as_bytes()));
         Self {
             coding,
-            ..Self::of_type(
+            ..Self::from_type(
                 only(header::CONTENT_TYPE, "application/octet-stream").unwrap_or_default(),
             )
         }
     }
 
     /// Describes an uncompressed body with this `Content-Type`.
-    pub(crate) fn of_type(content_type: &str) -> Self {
+    pub(crate) fn from_type(content_type: &str) -> Self {
         // Some programs take the last of a list.
         let media_type = if content_type.contains(',') && !content_type.contains('"') {
             String::new()
@@ -87,7 +87,8 @@ impl ContentHead {
         let boundary = crate::form::parameter(content_type, "boundary").map(String::from);
         let parameter = |name| crate::form::parameter(content_type, name);
         let is_mtom = media_type == MTOM && parameter("type") == Some("application/xop+xml");
-        let format = BodyFormat::of_media_type(&media_type).or(is_mtom.then_some(BodyFormat::Xml));
+        let format =
+            BodyFormat::from_media_type(&media_type).or(is_mtom.then_some(BodyFormat::Xml));
         let charset = match format {
             Some(BodyFormat::Xml | BodyFormat::Form) => parameter("charset").map(String::from),
             _ => None,

@@ -125,7 +125,7 @@ impl CostMeter {
             // A call of gRPC without a message has its trailers in the head.
             CostSource::Trailers(names) => self.reported = Reported::in_fields(names, headers),
             CostSource::Json(_) => {
-                self.body = ContentHead::of(headers)
+                self.body = ContentHead::from_headers(headers)
                     .coding
                     .and_then(|it| Unpacker::new(it, EventReader::new(self.settings.clone())));
                 self.reported.has_invalid = self.body.is_none();

@@ -123,5 +123,5 @@ impl Respelling<'_> {
 }
 
 fn whole_body(detail: String) -> Vec<SchemaViolation> {
-    vec![SchemaViolation::of_body(detail)]
+    vec![SchemaViolation::for_body(detail)]
 }

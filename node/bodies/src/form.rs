@@ -11,7 +11,7 @@ const PART_HEADERS_MAX: usize = 8;
 /// The fields of a form, as names and values.
 pub(super) type FormFields = Vec<(String, String)>;
 
-pub(super) fn of_urlencoded(body: &[u8]) -> FormFields {
+pub(super) fn from_urlencoded(body: &[u8]) -> FormFields {
     let text = String::from_utf8_lossy(body);
     let text = text.trim_end_matches(['\r', '\n']);
     form_urlencoded::parse(text.as_bytes())
@@ -69,7 +69,7 @@ pub(super) fn parts<'b>(body: &'b [u8], boundary: &str) -> Option<Vec<Part<'b>>>
 }
 
 /// Parses a multipart form (RFC 7578). `None` also for a part with two names.
-pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
+pub(super) fn from_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
     let field = |part: Part<'_>| {
         let name = parameter(part.header("content-disposition")?, "name")?;
         Some((name.into(), String::from_utf8_lossy(part.content).into()))
@@ -120,7 +120,7 @@ pub(super) fn violations(
         let kept = fields
             .iter()
             .filter(|(_, value)| !drops_empty || !value.is_empty());
-        let reading = Reading::of_fields(kept.flat_map(|(name, value)| {
+        let reading = Reading::from_fields(kept.flat_map(|(name, value)| {
             let separator = form
                 .separators
                 .iter()

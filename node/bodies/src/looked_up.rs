@@ -86,7 +86,7 @@ impl LookupUse {
         let room = work::reserve_for_values(values, text.len(), memory)?;
         let looked_up = LookedUp {
             for_templates: if has_tree {
-                template_values::of_json(&text)?
+                template_values::from_json(&text)?
             } else {
                 minijinja::Value::UNDEFINED
             },

@@ -32,7 +32,7 @@ struct Shared {
 
 impl Default for MemoryBudget {
     fn default() -> Self {
-        Self::of(TOTAL_MAX)
+        Self::with_limit(TOTAL_MAX)
     }
 }
 
@@ -51,7 +51,7 @@ struct HeldBody {
 }
 
 impl MemoryBudget {
-    pub fn of(total_max: usize) -> Self {
+    pub fn with_limit(total_max: usize) -> Self {
         Self(Arc::new(Shared {
             used: AtomicUsize::new(0),
             total: AtomicUsize::new(total_max),

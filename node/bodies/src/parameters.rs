@@ -25,7 +25,7 @@ pub enum Sent<'s> {
 }
 
 impl<'q> QueryPairs<'q> {
-    pub fn of(query: &'q str) -> Self {
+    pub fn from_query(query: &'q str) -> Self {
         let pairs = config::percent::query_pairs(query);
         Self(pairs.map(|(name, value)| (plain(name), value)).collect())
     }
@@ -92,11 +92,11 @@ pub fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut Vec<Vio
             }
             return;
         }
-        Sent::Texts(texts) => of_texts(parameter, texts),
+        Sent::Texts(texts) => from_texts(parameter, texts),
         Sent::Query(query) if parameter.allows_empty && query.values(&parameter.name) == [""] => {
             return;
         }
-        Sent::Query(query) => of_query(parameter, query),
+        Sent::Query(query) => from_query(parameter, query),
     };
 
     let readings = match readings {
@@ -150,7 +150,7 @@ pub fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut Vec<Vio
 /// The message for a repeated parameter. Programs differ in which of two values they take.
 const REPEATED: &str = "must not be repeated";
 
-fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, &'static str> {
+fn from_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, &'static str> {
     let shape = &parameter.shape;
     let joined = texts.join(",");
     let (text, separator) = match parameter.style {
@@ -196,7 +196,7 @@ fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, 
     let whole = (shape.may_be_scalar() && texts.len() == 1).then(|| Reading::Text(text.clone()));
     Ok(whole
         .into_iter()
-        .chain(of_parts(shape, parts, parameter.explodes))
+        .chain(from_parts(shape, parts, parameter.explodes))
         .chain(text_if_object(shape, text))
         .collect())
 }
@@ -209,7 +209,7 @@ fn text_if_object(shape: &ValueShape, text: String) -> Option<Reading> {
 
 /// Returns the possible interpretations of an OpenAPI parameter whose value was split at its
 /// separators into `parts`: as an object and as a list, where its schema allows.
-fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Reading> {
+fn from_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Reading> {
     let mut readings = Vec::new();
     let is_empty = parts == [""];
     if shape.other_fields.is_some() {
@@ -225,7 +225,7 @@ fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Rea
         };
 
         readings.extend(pairs.map(|pairs| {
-            Reading::of_fields(
+            Reading::from_fields(
                 pairs
                     .into_iter()
                     .map(|(name, value)| (vec![name], value.to_string())),
@@ -243,7 +243,7 @@ fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Rea
     readings
 }
 
-fn of_query(
+fn from_query(
     parameter: &ApiParameter,
     query: &QueryPairs<'_>,
 ) -> Result<Vec<Reading>, &'static str> {
@@ -267,7 +267,7 @@ fn of_query(
 
     if !fields.is_empty() {
         return if values.is_empty() {
-            Ok(vec![Reading::of_fields(fields.into_iter())])
+            Ok(vec![Reading::from_fields(fields.into_iter())])
         } else {
             Err(REPEATED)
         };
@@ -295,7 +295,7 @@ fn of_query(
             // An object whose fields have any names cannot be told from the other parameters.
             Ok(Vec::from_iter(
                 (!own.is_empty() || parameter.is_required)
-                    .then(|| Reading::of_fields(own.into_iter())),
+                    .then(|| Reading::from_fields(own.into_iter())),
             ))
         }
         [] => Ok(Vec::new()),
@@ -329,8 +329,8 @@ fn of_query(
                             .collect::<Vec<_>>()
                     })
                     .collect();
-                readings.extend(of_parts(shape, escaped, false));
-                readings.extend(of_parts(
+                readings.extend(from_parts(shape, escaped, false));
+                readings.extend(from_parts(
                     shape,
                     values
                         .iter()

@@ -26,7 +26,7 @@ struct Insertion<'f> {
 }
 
 impl PathField {
-    pub fn of(captured: &CapturedField<'_>) -> Self {
+    pub fn from_capture(captured: &CapturedField<'_>) -> Self {
         let names = captured.names.iter();
         Self {
             parameter: captured.parameter.into(),

@@ -44,7 +44,7 @@ pub(super) fn brackets(text: &str) -> Option<Vec<&str>> {
 impl Reading {
     /// Builds a nested value from the fields of a form, each given as a path of names. A repeated
     /// field becomes a list. An empty name, as in `a[]`, appends an item to a list.
-    pub(super) fn of_fields<'n>(fields: impl Iterator<Item = (Vec<&'n str>, String)>) -> Self {
+    pub(super) fn from_fields<'n>(fields: impl Iterator<Item = (Vec<&'n str>, String)>) -> Self {
         let mut top = Self::Fields(BTreeMap::new());
         for (names, value) in fields {
             top.insert(&names, value);
@@ -57,7 +57,7 @@ impl Reading {
             if names.is_empty() {
                 Self::Text(value)
             } else {
-                Self::of_fields([(names.to_vec(), value)].into_iter())
+                Self::from_fields([(names.to_vec(), value)].into_iter())
             }
         };
 

@@ -26,7 +26,7 @@ pub fn has_shape(head: &ContentHead) -> bool {
 
 /// Returns the structure of a JSON or form body, for later checks against a schema. `None` if it
 /// cannot be determined.
-pub fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape> {
+pub fn body_shape(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape> {
     let body = head.coding?.unpack(body, SIZE_MAX).ok()?;
     let shape = match head.format {
         _ if body.is_empty() => return Some(BodyShape::Empty),
@@ -38,16 +38,16 @@ pub fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape> {
                 return Some(BodyShape::Malformed);
             };
 
-            of_json(&serde_json::from_str(config::strip_bom(text)).ok()?, salt)
+            from_json(&serde_json::from_str(config::strip_bom(text)).ok()?, salt)
         }
-        Some(BodyFormat::Form) => of_form(&form::of_urlencoded(&body), salt)?,
-        _ => of_form(&form::of_multipart(&body, head.boundary.as_ref()?)?, salt)?,
+        Some(BodyFormat::Form) => from_form(&form::from_urlencoded(&body), salt)?,
+        _ => from_form(&form::from_multipart(&body, head.boundary.as_ref()?)?, salt)?,
     };
 
     (shape.size() <= PARTS_MAX).then_some(BodyShape::Of(shape))
 }
 
-pub fn of_json(value: &Value, salt: u64) -> Shape {
+pub fn from_json(value: &Value, salt: u64) -> Shape {
     match value {
         Value::Null => Shape::Null,
         Value::Bool(_) => Shape::Boolean,
@@ -56,11 +56,13 @@ pub fn of_json(value: &Value, salt: u64) -> Shape {
         }
         Value::Number(_) => Shape::Integer,
         Value::String(_) => Shape::Text,
-        Value::Array(items) => Shape::List(in_order(items.iter().map(|item| of_json(item, salt)))),
+        Value::Array(items) => {
+            Shape::List(in_order(items.iter().map(|item| from_json(item, salt))))
+        }
         Value::Object(fields) => Shape::Object(in_order(
             fields
                 .iter()
-                .map(|(name, it)| (FieldHash::of(name, salt), of_json(it, salt))),
+                .map(|(name, it)| (FieldHash::new(name, salt), from_json(it, salt))),
         )),
     }
 }
@@ -68,7 +70,7 @@ pub fn of_json(value: &Value, salt: u64) -> Shape {
 /// Returns the structure of a form body: its hashed field names, without values. `None` if that is
 /// ambiguous, because an empty field may count as absent, and a name may be a path to a nested
 /// field.
-fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
+fn from_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
     let is_plain = fields
         .iter()
         .all(|(name, value)| !value.is_empty() && !name.contains(['[', '.']));
@@ -76,7 +78,7 @@ fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
         Shape::Object(in_order(
             fields
                 .iter()
-                .map(|(name, _)| (FieldHash::of(name, salt), Shape::Any)),
+                .map(|(name, _)| (FieldHash::new(name, salt), Shape::Any)),
         ))
     })
 }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 /// The most decimal digits that a double always holds exactly.
 const EXACT_DIGITS_MAX: usize = 15;
 
-pub fn of_json(text: &str) -> Result<Value, JsonError> {
+pub fn from_json(text: &str) -> Result<Value, JsonError> {
     value(&mut JsonScanner::new(text))
 }
 
@@ -79,7 +79,7 @@ fn number(text: &str) -> Value {
 
 /// The fields of a form or a query. A name that occurs several times or ends in `[]` is a list.
 /// `None` if a part is not in this encoding.
-pub fn of_form(text: &str, encoding: &'static Encoding) -> Option<Value> {
+pub fn from_form(text: &str, encoding: &'static Encoding) -> Option<Value> {
     let decode = |part| {
         let bytes = unescape(part);
         let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);

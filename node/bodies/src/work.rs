@@ -378,7 +378,7 @@ impl BodyWork {
                 self.change(step, values, fuel, &mut content, &mut worked.status)?
             {
                 let head = content_type.as_ref().map_or(content.head, |it| {
-                    ContentHead::of_type(it.to_str().unwrap_or_default())
+                    ContentHead::from_type(it.to_str().unwrap_or_default())
                 });
                 content = Content {
                     bytes,
@@ -488,7 +488,7 @@ impl BodyWork {
 
     fn check_path_fields(&self, check: Check<'_>, content: &mut Content) -> Result<(), BodyFault> {
         let is_empty = content.bytes.is_empty();
-        let as_json = ContentHead::of_type("application/json");
+        let as_json = ContentHead::from_type("application/json");
         let head = if is_empty { &as_json } else { &content.head };
         let Ok(Some((schema, None))) = check.schema(head) else {
             return Ok(());
@@ -555,10 +555,12 @@ impl BodyWork {
                     .head
                     .boundary
                     .as_ref()
-                    .and_then(|boundary| form::of_multipart(&content.bytes, boundary));
+                    .and_then(|boundary| form::from_multipart(&content.bytes, boundary));
                 form::violations(&fields.ok_or(BodyFault::Form)?, form, schema, max)
             }
-            Some(form) => form::violations(&form::of_urlencoded(&content.bytes), form, schema, max),
+            Some(form) => {
+                form::violations(&form::from_urlencoded(&content.bytes), form, schema, max)
+            }
             None => {
                 let json = config::strip_bom(content.text()?);
                 let found = schema.violations(json.as_bytes(), max);
@@ -682,9 +684,9 @@ impl BodyWork {
             Ok("") => Value::from(()),
             text if is_form => text
                 .ok()
-                .and_then(|text| template_values::of_form(text, encoding))
+                .and_then(|text| template_values::from_form(text, encoding))
                 .ok_or(BodyFault::Form)?,
-            text => template_values::of_json(text?)?,
+            text => template_values::from_json(text?)?,
         };
 
         let variables = Value::from_pairs(
@@ -800,7 +802,7 @@ fn render_checked(
         _ if text.trim().is_empty() => false,
         BodyFormat::Json => count_values(text).is_err(),
         BodyFormat::Xml if template.is_xml => {
-            let xml = BoundedXml::of_template(text).or(Err(TemplateFailure::Malformed))?;
+            let xml = BoundedXml::from_template(text).or(Err(TemplateFailure::Malformed))?;
             // The parsed nodes take the memory that is reserved for the fuel.
             if xml.nodes * VALUE_SIZE > fuel as usize * FUEL_SIZE {
                 return Err(TemplateFailure::OutOfFuel);

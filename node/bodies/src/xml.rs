@@ -51,18 +51,18 @@ pub(super) struct BoundedXml<'a> {
 
 impl<'a> BoundedXml<'a> {
     pub(super) fn new(bytes: &'a [u8], charset: Option<&str>) -> Result<Self, XmlError> {
-        Self::of_text(decode(bytes, charset).ok_or(XmlError::Encoding)?)
+        Self::from_text(decode(bytes, charset).ok_or(XmlError::Encoding)?)
     }
 
     /// Takes what a template has written. Its DTD is the operator's, and is not read.
-    pub(super) fn of_template(text: &'a str) -> Result<Self, XmlError> {
+    pub(super) fn from_template(text: &'a str) -> Result<Self, XmlError> {
         let Some((_, dtd)) = text.split_once("<!DOCTYPE") else {
-            return Self::of_text(text.into());
+            return Self::from_text(text.into());
         };
 
         let has_subset = dtd.split('>').next().is_some_and(|it| it.contains('['));
         let elements = skip_past(if has_subset { skip_past(dtd, "]") } else { dtd }, ">");
-        let nodes = Self::of_text(elements.into())?.nodes;
+        let nodes = Self::from_text(elements.into())?.nodes;
         Ok(Self {
             text: text.into(),
             nodes,
@@ -82,7 +82,7 @@ impl<'a> BoundedXml<'a> {
     }
 
     /// Checks the bounds before the document is parsed, because the parser recurses.
-    fn of_text(text: Cow<'a, str>) -> Result<Self, XmlError> {
+    fn from_text(text: Cow<'a, str>) -> Result<Self, XmlError> {
         let mut nodes = 0;
         // For each open element, its attributes and those of its ancestors.
         let mut open: Vec<usize> = Vec::new();

@@ -23,7 +23,7 @@ pub enum Selection {
 }
 
 impl Conditions {
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         Self {
             if_none_match: headers
                 .get_all(header::IF_NONE_MATCH)
@@ -221,7 +221,7 @@ mod tests {
             ("range: bytes=0-1 | if-range: \"old\"", Whole),
             ("range: bytes=0-1 | if-none-match: \"a,b\"", NotModified),
         ] {
-            let conditions = Conditions::of(&headers(lines));
+            let conditions = Conditions::from_headers(&headers(lines));
             assert_eq!(
                 conditions.select(StatusCode::OK, &stored, Some(10)),
                 expected,

@@ -52,7 +52,7 @@ pub struct Directive<'a> {
 }
 
 impl ResponseDirectives {
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let is_targeted = headers.contains_key(CDN_CACHE_CONTROL)
             && directives(headers, &CDN_CACHE_CONTROL).all(|it| it.is_structured());
         let mut read = Self {
@@ -100,7 +100,7 @@ impl ResponseDirectives {
 }
 
 impl RequestDirectives {
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         let mut read = Self::default();
         for directive in directives(headers, &header::CACHE_CONTROL) {
             match &*directive.name {
@@ -298,7 +298,7 @@ pub(super) mod tests {
             ),
         ] {
             assert_eq!(
-                ResponseDirectives::of(&headers(lines)).max_age,
+                ResponseDirectives::from_headers(&headers(lines)).max_age,
                 expected.map(Duration::from_secs),
                 "{lines}"
             );
@@ -315,7 +315,8 @@ pub(super) mod tests {
             ",, private ,",
         ] {
             assert!(
-                ResponseDirectives::of(&headers(&format!("cache-control: {value}"))).private,
+                ResponseDirectives::from_headers(&headers(&format!("cache-control: {value}")))
+                    .private,
                 "{value}"
             );
         }

@@ -33,7 +33,7 @@ impl CacheSecret {
         )
     }
 
-    pub fn of_cluster(keyring: &Keyring) -> Self {
+    pub fn for_cluster(keyring: &Keyring) -> Self {
         Self::derive(keyring.active_key(KeyPurpose::Hash).bits())
     }
 

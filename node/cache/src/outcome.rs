@@ -26,7 +26,7 @@ pub enum ForwardReason {
 }
 
 impl CacheOutcome {
-    pub fn of(result: CacheResult) -> Self {
+    pub fn from_result(result: CacheResult) -> Self {
         Self {
             result,
             not_stored: None,

@@ -23,7 +23,7 @@ pub struct ResponseAge {
 
 impl ResponseAge {
     #[inline]
-    pub fn of(usable: &Usable, now: Instant) -> Self {
+    pub fn from_usable(usable: &Usable, now: Instant) -> Self {
         let since = |time| now.saturating_duration_since(time);
         Self::new(
             usable.response.freshness,
@@ -152,7 +152,7 @@ mod tests {
             ("max-stale=9", 20, Validate),
         ] {
             assert_eq!(
-                at(seconds, None).reuse(&RequestDirectives::of(&headers(&format!(
+                at(seconds, None).reuse(&RequestDirectives::from_headers(&headers(&format!(
                     "cache-control: {value}"
                 )))),
                 expected,

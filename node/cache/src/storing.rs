@@ -64,7 +64,7 @@ pub fn judge(
     headers: &HeaderMap,
     terms: &StoringTerms<'_>,
 ) -> Result<Freshness, NotStored> {
-    let (said, policy) = (ResponseDirectives::of(headers), terms.policy);
+    let (said, policy) = (ResponseDirectives::from_headers(headers), terms.policy);
     let is_public = said.public || said.s_maxage.is_some();
     check_permitted(status, headers, &said)?;
     if said.private && policy.per != CacheSharing::Caller {
@@ -106,10 +106,10 @@ pub fn judge(
     // `s-maxage` forbids stale responses, too, but beside it an endpoint may allow them (section
     // 4.2.4).
     let must_revalidate = forbids_stale || said.s_maxage.is_some();
-    let stale = |own: Option<Duration>, of_route| match own {
+    let stale = |own: Option<Duration>, for_route| match own {
         Some(own) if !forbids_stale => own,
         _ if must_revalidate => Duration::ZERO,
-        _ => of_route,
+        _ => for_route,
     };
 
     let freshness = Freshness {

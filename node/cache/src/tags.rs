@@ -36,7 +36,7 @@ impl Tag {
     /// Returns the cache tag with this name. Percent escapes are decoded, because a path capture
     /// has them as the caller wrote them.
     pub fn named(name: impl AsRef<[u8]>) -> Self {
-        Self::of(&[b"tag", &config::percent::decode(name.as_ref())])
+        Self::from_parts(&[b"tag", &config::percent::decode(name.as_ref())])
     }
 
     /// Returns this named cache tag narrowed to the responses of one host, of one configuration
@@ -46,7 +46,7 @@ impl Tag {
             return self;
         }
         let [host, document] = [host, document].map(|name| name.map_or(&b"*"[..], str::as_bytes));
-        Self::of(&[b"within", &self.0.to_le_bytes(), host, document])
+        Self::from_parts(&[b"within", &self.0.to_le_bytes(), host, document])
     }
 
     /// Returns all forms of a named purge tag that a response gets: plain, and narrowed to its
@@ -58,19 +58,19 @@ impl Tag {
     }
 
     pub fn route(id: &str) -> Self {
-        Self::of(&[b"route", id.as_bytes()])
+        Self::from_parts(&[b"route", id.as_bytes()])
     }
 
     /// Returns the cache tag that purges a path with any query. An empty host stands for all hosts.
     pub fn path(host: &str, path: &str) -> Self {
-        Self::of(&[b"path", host.as_bytes(), path.as_bytes()])
+        Self::from_parts(&[b"path", host.as_bytes(), path.as_bytes()])
     }
 
     /// Returns the cache tag that purges a URL. `query` is `None` for responses that several
     /// queries lead to, because their route changes the query.
     fn url(host: &str, path: &str, query: Option<&str>) -> Self {
         let is_exact = [u8::from(query.is_some())];
-        Self::of(&[
+        Self::from_parts(&[
             b"url",
             host.as_bytes(),
             path.as_bytes(),
@@ -81,7 +81,7 @@ impl Tag {
 
     /// Returns the cache tags by which a response can be purged by its path or URL. `query` is
     /// `None` if the route changes it.
-    pub fn of_request<'a>(
+    pub fn for_request<'a>(
         hosts: impl Iterator<Item = &'a str>,
         path: &'a str,
         query: Option<&'a str>,
@@ -100,7 +100,7 @@ impl Tag {
 
     /// Returns the tags to purge for a URL, or for a path on all hosts. A URL without a query
     /// stands for its path with any query.
-    pub fn of_written_url(written: &str) -> Result<Vec<Self>, &'static str> {
+    pub fn from_written_url(written: &str) -> Result<Vec<Self>, &'static str> {
         const EXPECTED: &str = "expected `https://host/path`, or `/path` for all hosts";
 
         let written = written.split('#').next().unwrap_or_default();
@@ -127,7 +127,7 @@ impl Tag {
         Purge::new(self.0, is_soft)
     }
 
-    fn of(parts: &[&[u8]]) -> Self {
+    fn from_parts(parts: &[&[u8]]) -> Self {
         Self(KeyWriter::without_secret().add_list(parts).finish() as u64 & !1)
     }
 }
@@ -157,7 +157,7 @@ pub fn host_of(authority: impl AsRef<[u8]>) -> Option<String> {
 }
 
 /// The cache tags that an endpoint gives its response. `None` if there are too many.
-pub fn of_response(headers: &HeaderMap) -> Option<Vec<Tag>> {
+pub fn for_response(headers: &HeaderMap) -> Option<Vec<Tag>> {
     let tags: Vec<_> = TAG_HEADERS
         .iter()
         .flat_map(|name| listed(headers, name))
@@ -221,8 +221,8 @@ mod tests {
     #[test]
     fn a_written_url_purges_the_responses_that_it_can_lead_to() {
         let purges = |written: &str, host, query| {
-            let purged = Tag::of_written_url(written).expect("a URL");
-            Tag::of_request([host].into_iter(), "/a/b", query).any(|tag| purged.contains(&tag))
+            let purged = Tag::from_written_url(written).expect("a URL");
+            Tag::for_request([host].into_iter(), "/a/b", query).any(|tag| purged.contains(&tag))
         };
 
         assert!(purges(
@@ -240,7 +240,7 @@ mod tests {
         assert!(
             ["shop.test/a", "/a/*", ""]
                 .iter()
-                .all(|written| Tag::of_written_url(written).is_err())
+                .all(|written| Tag::from_written_url(written).is_err())
         );
     }
 }

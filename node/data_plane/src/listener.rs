@@ -181,7 +181,8 @@ fn start_connection(
     ) {
         Ok(counted) => {
             let port = settings.listener.gateway_port.unwrap_or(port);
-            let called = TunnelSocket::of(&stream).and_then(|socket| socket.local_address());
+            let called =
+                TunnelSocket::from_stream(&stream).and_then(|socket| socket.local_address());
             let connection = AcceptedConnection {
                 called: called.unwrap_or(live.address),
                 environment: environment.clone(),

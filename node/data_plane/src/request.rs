@@ -101,7 +101,7 @@ pub async fn admit<'a>(
         login::remove_former_sessions(parts, hooks);
     }
 
-    if let Some(page) = ListenerPath::of(
+    if let Some(page) = ListenerPath::new(
         &checked,
         arrival.connection.listener,
         &arrival.snapshot.gateway.tokens,
@@ -281,7 +281,7 @@ async fn answer(
     error_service::begin(admitted, parts);
     cache::begin(admitted, context);
 
-    let compression = ResponseCompression::of_route(admitted.live_route, parts);
+    let compression = ResponseCompression::for_route(admitted.live_route, parts);
     if admitted.live_route.may_list_operations {
         mcp::remove_mark(admitted.live_route, &mut parts.headers);
         operation_list::ask(parts);

@@ -414,7 +414,7 @@ impl Documents {
         }
 
         let request = request.expecting(|document| {
-            let head = tried.change.of(document);
+            let head = tried.change.get(document);
             Expectation::Revision(head.and_then(|head| head.revision.parent))
         });
         self.draft_offloaded(&request)
@@ -429,7 +429,7 @@ impl Documents {
         };
         let latest = self
             .library
-            .with_heads(|heads| heads.of(document).max_by_key(|head| head.order()).cloned());
+            .with_heads(|heads| heads.get(document).max_by_key(|head| head.order()).cloned());
         let Some(latest) = latest else {
             return error;
         };

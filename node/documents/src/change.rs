@@ -57,7 +57,7 @@ pub struct DocumentEdit {
 impl ChangeRequest {
     /// Adds an edit of a configuration document to the change request, and records that document as
     /// the one that the operator has named.
-    pub fn of(
+    pub fn for_document(
         mut self,
         document: &str,
         content: Option<Arc<DocumentContent>>,

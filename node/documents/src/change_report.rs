@@ -149,7 +149,7 @@ impl Draft {
             .map(|version| version.revision.short());
 
         // The new revision of the document; `None` if the change leaves it alone.
-        let head = self.change.of(document);
+        let head = self.change.get(document);
         DocumentOutcome {
             document: document.clone(),
             stored: is_stored && head.is_some(),

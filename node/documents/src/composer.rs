@@ -262,7 +262,7 @@ impl Composer {
     /// Returns the configuration version for a list of configuration documents that was served
     /// earlier.
     pub(super) fn earlier(&self, list: DocumentList, now: Instant) -> Arc<Version> {
-        Arc::new(self.version(Merged::of_list(list), None, now))
+        Arc::new(self.version(Merged::for_list(list), None, now))
     }
 
     fn version(&self, merged: Merged, similar: Option<&Version>, now: Instant) -> Version {
@@ -452,7 +452,7 @@ impl Composer {
             let content = contents.get(name);
             let set_id = self.library.with_heads(|heads| {
                 let head = heads
-                    .of(name)
+                    .get(name)
                     .find(|head| head.revision.content.as_ref() == content)?;
                 head.revision.set
             });
@@ -478,7 +478,7 @@ impl Composer {
         set: &ChangeSet,
     ) -> bool {
         self.library.with_heads(|heads| {
-            heads.of(name).any(|head| {
+            heads.get(name).any(|head| {
                 let revision = &head.revision;
                 let is_later = revision.stamp > set.stamp && revision.set != Some(set_id);
                 is_later && revision.content == Some(content)

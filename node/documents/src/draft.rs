@@ -180,7 +180,7 @@ impl Documents {
         let earlier = self.before_own_change(request, base, contents);
         let is_own = |document: &str| is_within_confinement(patterns, document);
         let mut violations =
-            config_reader::trespasses_of_undo(old, new, earlier.as_deref(), &is_own);
+            config_reader::ownership_violations_of_undo(old, new, earlier.as_deref(), &is_own);
         if violations.is_empty() {
             return Ok(());
         }
@@ -441,7 +441,7 @@ fn differing_documents(
         let new_id = edit
             .content
             .as_ref()
-            .map(|content| BlobId::of(&encode_content(content)));
+            .map(|content| BlobId::from_bytes(&encode_content(content)));
         if current.get(name) == new_id.as_ref() {
             continue;
         }

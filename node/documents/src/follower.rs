@@ -177,7 +177,7 @@ impl Documents {
     /// Writes the unsaved parts of the node's store of configuration documents to the disk.
     pub(super) async fn store(self: &Arc<Self>) -> Result<(), StoreError> {
         let library = self.library.clone();
-        let known_error = self.library.trouble();
+        let known_error = self.library.last_error();
         let write = move || library.write();
         let stored = offload_in_order(&*self.world, WorkQueue::Documents, write).await;
 

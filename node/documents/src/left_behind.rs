@@ -101,7 +101,7 @@ impl Documents {
         {
             let mut answers = cluster.command_queue(&command).await;
             answers.extend(cluster.gone_members(self.world.now()));
-            replies.extend(answers.into_iter().map(|answer| answer.page));
+            replies.extend(answers.into_iter().map(|answer| answer.reply));
         }
 
         let mut counts = MessageCounts {

@@ -173,7 +173,7 @@ pub(super) enum HoldReason {
 }
 
 impl DocumentApi for Documents {
-    fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>> {
+    fn handle(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>> {
         Box::pin(async move {
             let (page, reply_max) = TransferPace::read_path(&page)?;
             match page {
@@ -260,7 +260,7 @@ impl Documents {
             hold,
             held,
             serves_nothing: self.is_source() && state.served.is_none(),
-            disk: self.library.trouble().map(|trouble| trouble.to_string()),
+            disk: self.library.last_error().map(|fault| fault.to_string()),
             trials,
             fetching,
             is_ready: self.node.status.is_ready(),
@@ -640,7 +640,7 @@ impl Documents {
         drop(state);
 
         for (document, held) in &self.gateway().held.documents {
-            if change.of(document).is_some() {
+            if change.get(document).is_some() {
                 return Err(held.why.clone());
             }
         }

@@ -191,7 +191,7 @@ impl Documents {
         ))?;
 
         cluster_node
-            .document_page(member, page, query, within)
+            .call_documents(member, page, query, within)
             .await
             .map_err(|failure| match failure {
                 NoAnswer::OlderRelease => CallError::Refused(failure.into()),
@@ -355,7 +355,7 @@ impl Documents {
 
         survey
             .present
-            .sort_by_key(|member| CanaryDrawbacks::of(member, &region));
+            .sort_by_key(|member| CanaryDrawbacks::new(member, &region));
         survey.present.push(Participant {
             name: self.name.clone(),
             region,
@@ -388,7 +388,7 @@ struct CanaryDrawbacks {
 }
 
 impl CanaryDrawbacks {
-    fn of(member: &Participant, own_region: &str) -> Self {
+    fn new(member: &Participant, own_region: &str) -> Self {
         let status = &member.status;
         Self {
             serves_local_files: !status.follows,

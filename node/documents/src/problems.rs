@@ -28,7 +28,7 @@ impl Documents {
             found.add(ProblemKind::DocumentHeld, &note.document, cause);
         }
 
-        if let Some(error) = self.library.trouble()
+        if let Some(error) = self.library.last_error()
             && error != StoreError::NoStateDir
         {
             found.add(ProblemKind::DiskFailing, node, error);

@@ -522,7 +522,7 @@ struct FilePair<'c> {
 }
 
 impl<'c> FileKey<'c> {
-    fn of(path: &'c str, content: &DocumentContent) -> Self {
+    fn new(path: &'c str, content: &DocumentContent) -> Self {
         if *path == *content.main {
             Self::Main
         } else {
@@ -540,14 +540,14 @@ fn content_diff(
     let mut pairs = BTreeMap::<FileKey<'_>, FilePair<'_>>::new();
     if let Some(content) = before {
         for (path, bytes) in &content.files {
-            let pair = pairs.entry(FileKey::of(path, content)).or_default();
+            let pair = pairs.entry(FileKey::new(path, content)).or_default();
             pair.path = path;
             pair.old = bytes;
         }
     }
     if let Some(content) = after {
         for (path, bytes) in &content.files {
-            let pair = pairs.entry(FileKey::of(path, content)).or_default();
+            let pair = pairs.entry(FileKey::new(path, content)).or_default();
             pair.path = path;
             pair.new = bytes;
         }

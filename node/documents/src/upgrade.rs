@@ -180,7 +180,7 @@ impl Documents {
         let answer = cluster_node
             .ask_member(member.clone(), "/v1/routes", &query)
             .await;
-        let mut page: Page<RouteDescription> = serde_json::from_value(answer.page.ok()?).ok()?;
+        let mut page: Page<RouteDescription> = serde_json::from_value(answer.reply.ok()?).ok()?;
         page.items
             .retain(|route| route.object == Some(object.to_string()));
         Some(page.items)

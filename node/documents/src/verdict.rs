@@ -189,7 +189,7 @@ impl Evidence {
         CLASSES
             .iter()
             .filter(|class| class.is_refusal)
-            .map(|class| ErrorRate::of(&self.tried, None, class).errors)
+            .map(|class| ErrorRate::new(&self.tried, None, class).errors)
             .sum()
     }
 
@@ -201,19 +201,19 @@ impl Evidence {
         class: &ErrorClass,
         forecast: &Forecaster<'_>,
     ) -> Option<Vec<ErrorRate>> {
-        let mut others = ErrorRate::of(&self.others, id, class);
-        let mut earlier = ErrorRate::of(&self.earlier, id, class);
+        let mut others = ErrorRate::new(&self.others, id, class);
+        let mut earlier = ErrorRate::new(&self.earlier, id, class);
 
         // A new route has no counts outside the trial, so it is compared with all routes. That does
         // not hold for queues and services, which are judged in every class even if they are new:
         // a message that is refused becomes a dead letter in a new queue, too.
-        let is_route = matches!(Subject::of(id), Subject::Route(_) | Subject::AllRoutes);
+        let is_route = matches!(Subject::from_id(id), Subject::Route(_) | Subject::AllRoutes);
         if is_route && others.requests == 0 && earlier.requests == 0 {
             if !class.counts_on_new_routes && !class.is_doubted(id, forecast) {
                 return None;
             }
-            others = ErrorRate::of(&self.others, None, class);
-            earlier = ErrorRate::of(&self.earlier, None, class);
+            others = ErrorRate::new(&self.others, None, class);
+            earlier = ErrorRate::new(&self.earlier, None, class);
         }
 
         if earlier.requests == 0 {
@@ -260,7 +260,7 @@ enum Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    fn of(id: Option<&'a str>) -> Self {
+    fn from_id(id: Option<&'a str>) -> Self {
         let Some(id) = id else {
             return Self::AllRoutes;
         };
@@ -284,7 +284,7 @@ struct ErrorRate {
 
 impl ErrorRate {
     /// Returns the rate of one route, queue or service, or of all routes if `id` is `None`.
-    fn of(counts: &AnswerCounts, id: Option<&str>, class: &ErrorClass) -> Self {
+    fn new(counts: &AnswerCounts, id: Option<&str>, class: &ErrorClass) -> Self {
         let mut rate = Self::default();
         if let Some(id) = id {
             if let Some(answers) = counts.get(id) {
@@ -355,11 +355,11 @@ pub(super) fn rise(
         .map(|id| Some(id.as_str()));
 
     for id in ids.chain([None]) {
-        let subject = Subject::of(id);
+        let subject = Subject::from_id(id);
         for class in &CLASSES {
             // A message that is refused becomes a dead letter, which the operator cannot accept.
             let is_refusal = class.is_refusal && !matches!(subject, Subject::Queue(_));
-            let tried = ErrorRate::of(&evidence.tried, id, class);
+            let tried = ErrorRate::new(&evidence.tried, id, class);
             if (is_refusal && accepts_refusals) || tried.errors < ERRORS_MIN {
                 continue;
             }

@@ -99,7 +99,7 @@ impl Objects {
             cluster_node,
         } = environment;
 
-        let watched = WatchedObjects::of(first)?;
+        let watched = WatchedObjects::from_gateway(first)?;
         let world = outbound.world.clone();
         let api = Arc::new(KubernetesApi::new(
             world.clone(),
@@ -391,7 +391,7 @@ impl Objects {
             state.planned = Some((state.store.clock(), served.clone()));
             state
                 .plan
-                .set_wishes(state.translator.wishes(&state.store, &self.host));
+                .set_desired_states(state.translator.desired_states(&state.store, &self.host));
             *lock(&self.counts) = state.translator.counts();
             *lock(&self.faults) = state.translator.faults();
         }

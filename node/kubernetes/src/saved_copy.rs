@@ -54,7 +54,7 @@ impl SavedCopy {
     /// Reads the saved copy of the Kubernetes objects, if there is a usable one. Blocks.
     pub(super) fn read(&self) -> Option<ObjectStore> {
         let path = self.path.as_ref()?;
-        let store = ObjectStore::of_copy(&saved_copy(
+        let store = ObjectStore::from_copy(&saved_copy(
             self.world.log(),
             path,
             self.world.disk().read(path),

@@ -364,7 +364,7 @@ impl Watch {
                         .push(Change::Put(Object::read(self.kind, &object))),
                     WatchEvent::Deleted(object) => self
                         .inbox
-                        .push(Change::Remove(ObjectKey::of(self.kind, &object))),
+                        .push(Change::Remove(ObjectKey::from_kind(self.kind, &object))),
                     WatchEvent::Bookmark => {}
                 }
             }

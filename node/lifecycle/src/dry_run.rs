@@ -113,7 +113,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     let wall = world.wall_time();
     let gateway = Arc::new(gateway);
     let prepared = scratch.prepare(&gateway);
-    let mut warnings = certificate_warnings::of(&gateway, &prepared, wall);
+    let mut warnings = certificate_warnings::find(&gateway, &prepared, wall);
     warnings.extend(prepared.snapshot.iter().flat_map(password_file_warnings));
 
     warnings.extend(

@@ -10,7 +10,7 @@ pub struct ProblemCounts {
 }
 
 impl ProblemCounts {
-    pub fn of(problems: &[ConfigProblem]) -> Self {
+    pub fn from_problems(problems: &[ConfigProblem]) -> Self {
         let errors = problems
             .iter()
             .filter(|problem| problem.severity == Severity::Error)

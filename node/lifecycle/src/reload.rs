@@ -448,7 +448,7 @@ fn log_loaded(world: &dyn World, loaded: &LoadResult) {
         Debug,
         Config,
         "reload found {}",
-        ProblemCounts::of(&loaded.problems)
+        ProblemCounts::from_problems(&loaded.problems)
     );
 }
 
@@ -483,7 +483,7 @@ impl ReloadOutcome {
             Self::Rejected { problems, error } => {
                 let why = error
                     .clone()
-                    .unwrap_or_else(|| ProblemCounts::of(problems).to_string());
+                    .unwrap_or_else(|| ProblemCounts::from_problems(problems).to_string());
                 format!("reload failed: {why}; still serving revision {serving}")
             }
         }

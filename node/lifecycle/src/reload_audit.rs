@@ -61,7 +61,7 @@ pub(super) async fn record_reload(
         who: by.into(),
         from: None,
         what: "reload".into(),
-        made: None,
+        created: None,
         changed: Some(changed),
         status,
     };

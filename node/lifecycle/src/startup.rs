@@ -169,7 +169,7 @@ pub async fn start_with_options(
         insecure_dev: options.insecure_dev,
         token: options.token,
         is_state_temporary: crate::assembly::is_state_temporary(&options.environment),
-        region_secret: KubernetesSecret::of_pod(&options.environment),
+        region_secret: KubernetesSecret::for_pod(&options.environment),
         extra_answer_time: options.extra_answer_time,
     };
     outbound.configure_redis(&gateway);
@@ -350,7 +350,7 @@ async fn open_node_store(
     })
     .await;
     let store = opened.map_err(StartError::Memory)?;
-    require_readable(store.trouble(), gateway)?;
+    require_readable(store.last_error(), gateway)?;
 
     Ok(Some(Arc::new(store)))
 }
@@ -358,10 +358,10 @@ async fn open_node_store(
 /// Refuses to start a node whose state is of a later release, or that needs its state and may not
 /// read it: it would take itself for new, and refuse valid keys.
 fn require_readable(
-    trouble: Option<StoreError>,
+    failure: Option<StoreError>,
     gateway: &GatewayConfig,
 ) -> Result<(), StartError> {
-    match trouble {
+    match failure {
         Some(error @ StoreError::NewerFormat { .. }) => Err(StartError::Memory(error)),
         Some(error @ StoreError::NotReadable { .. })
             if gateway.cluster.is_some() || needs_records(gateway) =>

@@ -194,7 +194,7 @@ impl ConfigurationSwitch {
                 }
 
                 rollout
-                    .bind(&*node.world, &HeldAddresses::of(node, self.admin))
+                    .bind(&*node.world, &HeldAddresses::new(node, self.admin))
                     .await
                     .map(|()| rollout)
             };

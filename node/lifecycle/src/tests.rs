@@ -100,7 +100,7 @@ fn check(
     outcomes: &mut OutcomeCounts,
 ) {
     let node = &running.node;
-    world.chance.store(random.next(), Relaxed);
+    world.random_bits.store(random.next(), Relaxed);
     let explanation = explain(node, request).expect("a question that can be answered");
 
     let parsed = request.parse().expect("a request");
@@ -296,7 +296,7 @@ impl SeededRandom {
         self.below(times) == 0
     }
 
-    fn of<'a>(&mut self, choices: &[&'a str]) -> &'a str {
+    fn pick<'a>(&mut self, choices: &[&'a str]) -> &'a str {
         choices[self.below(choices.len() as u64) as usize]
     }
 }
@@ -350,8 +350,8 @@ fn random_configuration(random: &mut SeededRandom) -> String {
     );
 
     if random.once_in(4) {
-        let redirect = random.of(&["\"https\"", "{ port = 8443 }"]);
-        let rule = random.of(&["drop", "keep", "reject"]);
+        let redirect = random.pick(&["\"https\"", "{ port = 8443 }"]);
+        let rule = random.pick(&["drop", "keep", "reject"]);
         text = text.replace(
             "serve =",
             &format!("redirect = {redirect}\nunderscores_in_headers = \"{rule}\"\nserve ="),
@@ -361,9 +361,9 @@ fn random_configuration(random: &mut SeededRandom) -> String {
     for number in 0..3 {
         let rate = 1 + random.below(3);
         let burst = 1 + random.below(4);
-        let key = random.of(&["client_ip", "header:x-a", "host", "route", "cookie:c"]);
-        let mode = random.of(&["enforce", "enforce", "shadow"]);
-        let missing = random.of(&["share", "skip", "refuse"]);
+        let key = random.pick(&["client_ip", "header:x-a", "host", "route", "cookie:c"]);
+        let mode = random.pick(&["enforce", "enforce", "shadow"]);
+        let missing = random.pick(&["share", "skip", "refuse"]);
         text += &format!(
             "[limit.l{number}]\nrate = \"{rate}/s\"\nburst = {burst}\nkey = \"{key}\"\n\
              mode = \"{mode}\"\nmissing = \"{missing}\"\n"
@@ -375,7 +375,7 @@ fn random_configuration(random: &mut SeededRandom) -> String {
     }
 
     if random.once_in(2) {
-        let limit = random.of(&["l0", "l1", "l2"]);
+        let limit = random.pick(&["l0", "l1", "l2"]);
         text += &format!(
             "[[route]]\nid = \"rest\"\nmatch = \"/**\"\npriority = -1\nlimit = [\"{limit}\"]\n\
              service = \"s1\"\nwebsocket = false\nallow = []\n"
@@ -387,13 +387,16 @@ fn random_configuration(random: &mut SeededRandom) -> String {
 
 fn random_route(random: &mut SeededRandom) -> String {
     let methods = if random.once_in(2) {
-        format!("{} ", random.of(&["GET", "POST", "GET,HEAD", "PUT,PURGE"]))
+        format!(
+            "{} ",
+            random.pick(&["GET", "POST", "GET,HEAD", "PUT,PURGE"])
+        )
     } else {
         String::new()
     };
 
     let host = if random.once_in(2) {
-        random.of(&["a.test", "*.a.test", "*.test", "b.a.test"])
+        random.pick(&["a.test", "*.a.test", "*.test", "b.a.test"])
     } else {
         ""
     };
@@ -404,7 +407,7 @@ fn random_route(random: &mut SeededRandom) -> String {
         path += &if random.once_in(3) {
             format!("{{p{index}}}")
         } else {
-            random.of(SEGMENTS).to_string()
+            random.pick(SEGMENTS).to_string()
         };
     }
 
@@ -422,12 +425,12 @@ fn random_route(random: &mut SeededRandom) -> String {
     };
 
     if random.once_in(4) {
-        let wanted = random.of(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
+        let wanted = random.pick(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
         add(format!("headers = {{ x-a = {wanted} }}"));
     }
 
     if random.once_in(4) {
-        let wanted = random.of(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
+        let wanted = random.pick(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
         add(format!("query = {{ q = {wanted} }}"));
     }
 
@@ -441,12 +444,12 @@ fn random_route(random: &mut SeededRandom) -> String {
     if random.once_in(8) {
         add(format!(
             "listen = [\"{}\"]",
-            random.of(&["plain", "secure"])
+            random.pick(&["plain", "secure"])
         ));
     }
 
     if random.once_in(3) {
-        let limit = random.of(&[
+        let limit = random.pick(&[
             "\"l0\"",
             "\"l0\", \"l1\"",
             "\"l2\", \"l1\", \"l0\"",
@@ -476,7 +479,7 @@ fn random_route(random: &mut SeededRandom) -> String {
     match random.below(6) {
         0 => add(format!(
             "respond = {{ status = {}, body = \"x\" }}",
-            random.of(&["200", "410", "418"])
+            random.pick(&["200", "410", "418"])
         )),
         1 => add("redirect = { scheme = \"https\", port = 8443, status = 308 }".into()),
         2 if captures => {
@@ -492,7 +495,7 @@ fn random_route(random: &mut SeededRandom) -> String {
             if random.once_in(2) {
                 add(format!(
                     "sticky = \"{}\"",
-                    random.of(&["client_ip", "header:x-a", "cookie:c"])
+                    random.pick(&["client_ip", "header:x-a", "cookie:c"])
                 ));
             }
         }
@@ -527,9 +530,9 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         path += "/";
 
         path += if random.once_in(16) {
-            random.of(&strange)
+            random.pick(&strange)
         } else {
-            random.of(SEGMENTS)
+            random.pick(SEGMENTS)
         };
     }
 
@@ -542,10 +545,10 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
     }
 
     if random.once_in(3) {
-        path += &format!("?q={}&r=1", random.of(VALUES));
+        path += &format!("?q={}&r=1", random.pick(VALUES));
     }
 
-    let scheme = random.of(&["http", "http", "https"]);
+    let scheme = random.pick(&["http", "http", "https"]);
     let mut headers = BTreeMap::new();
     let mut add = |name: &str, value: &str| {
         headers.insert(name.to_string(), HeaderValues::One(value.to_string()));
@@ -553,14 +556,14 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
 
     for name in ["x-a", "x-b"] {
         if random.once_in(2) {
-            add(name, random.of(VALUES));
+            add(name, random.pick(VALUES));
         }
     }
 
     match random.below(16) {
         0 => add(
             "host",
-            random.of(&[
+            random.pick(&[
                 "A.test:80",
                 "b.a.test.",
                 "other.test",
@@ -571,18 +574,21 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         ),
         1 => add(
             "transfer-encoding",
-            random.of(&["chunked", "gzip, chunked"]),
+            random.pick(&["chunked", "gzip, chunked"]),
         ),
-        2 => add("content-length", random.of(&["1", "1025", "1048577", "x"])),
+        2 => add(
+            "content-length",
+            random.pick(&["1", "1025", "1048577", "x"]),
+        ),
         3 => {
             add("connection", "upgrade");
             add("upgrade", "websocket");
         }
         4 if random.once_in(8) => add("x_a", "1"),
-        5 => add("connection", random.of(&["x-a", "host", "close"])),
+        5 => add("connection", random.pick(&["x-a", "host", "close"])),
         6 => add(
             "x-forwarded-for",
-            random.of(&["192.0.2.1, 10.0.0.2", "nobody", "2001:db8::2"]),
+            random.pick(&["192.0.2.1, 10.0.0.2", "nobody", "2001:db8::2"]),
         ),
         7 => add("x-forwarded-proto", "https"),
         8 if random.once_in(4) => add("x-large", &"x".repeat(9_000)),
@@ -590,28 +596,28 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
             add("origin", "https://page.test");
             add(
                 "access-control-request-method",
-                random.of(&["GET", "POST", "PUT"]),
+                random.pick(&["GET", "POST", "PUT"]),
             );
         }
         _ => {}
     }
 
     if random.once_in(3) {
-        add("cookie", random.of(&["c=1; d=2", "d=2", "c=", "c=3"]));
+        add("cookie", random.pick(&["c=1; d=2", "d=2", "c=", "c=3"]));
     }
 
     ExplainRequest {
         certificate: None,
         body: None,
         method: if random.once_in(64) {
-            random.of(&["TRACE", "CONNECT"])
+            random.pick(&["TRACE", "CONNECT"])
         } else {
-            random.of(METHODS)
+            random.pick(METHODS)
         }
         .into(),
-        url: format!("{scheme}://{}{path}", random.of(HOSTS)),
+        url: format!("{scheme}://{}{path}", random.pick(HOSTS)),
         headers,
-        client_ip: Some(random.of(ADDRESSES).parse().expect("an address")),
+        client_ip: Some(random.pick(ADDRESSES).parse().expect("an address")),
         listener: None,
     }
 }
@@ -620,7 +626,7 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
 struct OfflineWorld {
     began: Instant,
     passed: AtomicU64,
-    chance: AtomicU64,
+    random_bits: AtomicU64,
     files: Arc<InMemoryDisk>,
 }
 
@@ -646,7 +652,7 @@ impl OfflineWorld {
         Arc::new(Self {
             began: Instant::now(),
             passed: AtomicU64::new(0),
-            chance: AtomicU64::new(7),
+            random_bits: AtomicU64::new(7),
             files: Arc::new(InMemoryDisk(Mutex::new(files))),
         })
     }
@@ -666,7 +672,7 @@ impl World for OfflineWorld {
     }
 
     fn random_u64(&self) -> u64 {
-        self.chance.load(Relaxed)
+        self.random_bits.load(Relaxed)
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {

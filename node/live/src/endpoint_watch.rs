@@ -69,7 +69,7 @@ pub struct WaitingEndpoint {
 }
 
 impl Progress {
-    fn of(state: &EndpointState) -> Self {
+    fn from_state(state: &EndpointState) -> Self {
         Self {
             counts: state.request_counts(),
             in_flight: state.in_flight().into(),
@@ -105,7 +105,7 @@ impl EndpointWatch {
             .into_iter()
             .filter(|(_, state)| state.picks() > 0)
             .map(|(service, state)| {
-                let before = Progress::of(&state);
+                let before = Progress::from_state(&state);
                 let was_used = used.contains(&service) && has_endpoint(served, &service, &state);
                 (
                     key(&state),
@@ -193,7 +193,7 @@ impl EndpointWatch {
     pub fn earlier_failures(&self, draft: &Snapshot) -> BTreeMap<ServiceName, u64> {
         let mut failures = BTreeMap::new();
         for known in self.known.values() {
-            let now = Progress::of(&known.state);
+            let now = Progress::from_state(&known.state);
             if now.counts.failures() == known.before.counts.failures()
                 && known.earlier_requests == 0
             {

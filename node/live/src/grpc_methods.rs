@@ -117,7 +117,7 @@ impl GrpcMethods {
             );
         };
 
-        let by_connect = ConnectForm::of(method, headers, path.query().unwrap_or_default())
+        let by_connect = ConnectForm::new(method, headers, path.query().unwrap_or_default())
             .and_then(|_| transcoder.method(path.path()));
         Some(
             by_connect

@@ -47,7 +47,7 @@ impl LoopMarks {
     /// Whether a request on this listener carries this route's `CDN-Loop` value, which means that
     /// it is in a forwarding loop.
     pub fn are_in(&self, headers: &HeaderMap, listener: &ListenerName) -> bool {
-        let own = self.of(listener);
+        let own = self.get(listener);
         let mut ids = headers
             .get_all(CDN_LOOP)
             .iter()
@@ -63,7 +63,7 @@ impl LoopMarks {
 
     /// Returns the `CDN-Loop` value that is added to this listener's forwarded requests, in
     /// addition to those of other proxies.
-    pub fn of(&self, listener: &ListenerName) -> &HeaderValue {
+    pub fn get(&self, listener: &ListenerName) -> &HeaderValue {
         let mut mark = self.first.get_or_init(|| self.new_mark(listener));
         while mark.listener != *listener {
             mark = mark.next.get_or_init(|| self.new_mark(listener));
@@ -96,8 +96,8 @@ mod tests {
             let new = || LoopMarks::new(node, &route.into());
             let used = new();
             for listener in ["bc", "c", "d", "c", "bc"].map(ListenerName::from) {
-                assert_eq!(used.of(&listener), new().of(&listener));
-                seen.insert(used.of(&listener).as_bytes().to_vec());
+                assert_eq!(used.get(&listener), new().get(&listener));
+                seen.insert(used.get(&listener).as_bytes().to_vec());
             }
         }
 

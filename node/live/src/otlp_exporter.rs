@@ -179,7 +179,7 @@ impl OtlpExporter {
         }
     }
 
-    fn report(&self, collector: &Collector, trouble: FailureKind, why: &str) {
+    fn report(&self, collector: &Collector, failure: FailureKind, why: &str) {
         let until = self.outbound.world.now() + PROBLEM_LASTS;
         self.problems.raise(
             ProblemKind::TelemetryLost,
@@ -188,8 +188,8 @@ impl OtlpExporter {
             Some(until),
         );
 
-        if self.failures().failed(trouble, self.outbound.world.now()) {
-            let (what, state) = match trouble {
+        if self.failures().failed(failure, self.outbound.world.now()) {
+            let (what, state) = match failure {
                 FailureKind::Unavailable => ("collector_away", "is down or overloaded"),
                 FailureKind::Refuses => ("collector_refuses", "rejected them"),
             };
@@ -246,7 +246,7 @@ async fn transfer(outbound: &Outbound, collector: &Collector, batch: &Batch) -> 
         within: collector.config.timeout,
         body: BodyLimit::Prefix(ANSWER_MAX),
     };
-    TransferResult::of(
+    TransferResult::new(
         fetch(&*outbound.world, request, options).await,
         collector.config.protocol,
     )

@@ -448,7 +448,7 @@ impl Snapshot {
         Ok(Self {
             logins: LiveLogins::prepare(&gateway, route_providers(&providers)),
             transparent: is_any_transparent
-                .then(|| TransparentRoutes::of(&gateway))
+                .then(|| TransparentRoutes::from_gateway(&gateway))
                 .flatten(),
             envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
@@ -482,7 +482,7 @@ impl Snapshot {
             exchanges_tokens,
             has_guarded_routes,
             identity_headers: if fills_identity_headers {
-                IdentityHeaders::of(gateway.routes.iter(), &gateway.services)
+                IdentityHeaders::new(gateway.routes.iter(), &gateway.services)
             } else {
                 IdentityHeaders::default()
             },

@@ -85,10 +85,10 @@ pub enum AuthorityError {
 
 impl RootAuthority {
     pub fn create(cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
-        Self::of(generate_key()?, cluster, wall)
+        Self::from_key(generate_key()?, cluster, wall)
     }
 
-    pub fn of(key: KeyPair, cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
+    pub fn from_key(key: KeyPair, cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
         let mut params = params(&format!("{cluster} root"), wall, ROOT_LIFE);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -127,7 +127,7 @@ impl RootAuthority {
     }
 
     pub fn hash(&self) -> AuthorityHash {
-        AuthorityHash::of(&self.certificate)
+        AuthorityHash::from_certificate(&self.certificate)
     }
 
     /// Creates the CA of a region, whose certificates are valid for `life`.
@@ -201,7 +201,7 @@ impl CertificateSigner {
         Ok(Self {
             cluster: cluster.into(),
             region: signer.region.clone(),
-            hash: AuthorityHash::of(root),
+            hash: AuthorityHash::from_certificate(root),
             chain: signer.chain.clone(),
             root: root_pem,
             not_before,
@@ -286,10 +286,10 @@ impl CertificateSigner {
 
 impl SigningRequest {
     pub fn create(node: &str) -> Result<Self, AuthorityError> {
-        Self::of(generate_key()?, node)
+        Self::from_key(generate_key()?, node)
     }
 
-    pub fn of(key: KeyPair, node: &str) -> Result<Self, AuthorityError> {
+    pub fn from_key(key: KeyPair, node: &str) -> Result<Self, AuthorityError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = named(node);
         let der = params.serialize_request(&key)?.der().to_vec();

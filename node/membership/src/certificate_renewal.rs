@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime};
 pub(super) fn renewal_due(
     validity: CertificateValidity,
     wall: SystemTime,
-    chance: u64,
+    random_bits: u64,
 ) -> Duration {
     let life = validity
         .not_after
         .duration_since(validity.not_before)
         .unwrap_or_default();
-    let share = 2.0 / 3.0 * (1.0 - to_share(chance) / 10.0);
+    let share = 2.0 / 3.0 * (1.0 - to_share(random_bits) / 10.0);
 
     // It was signed with a clock that was ahead, and no member accepts it yet.
     if wall < validity.not_before {
@@ -44,7 +44,7 @@ mod tests {
         fn a_renewal_is_due_before_the_last_third_of_the_life(
             life in 10u64..10_000_000,
             passed in 0.0f64..1.2,
-            chance in any::<u64>(),
+            random_bits in any::<u64>(),
         ) {
             let validity = CertificateValidity {
                 not_before: UNIX_EPOCH,
@@ -52,7 +52,7 @@ mod tests {
             };
 
             let passed = Duration::from_secs(life).mul_f64(passed);
-            let due = passed + renewal_due(validity, UNIX_EPOCH + passed, chance);
+            let due = passed + renewal_due(validity, UNIX_EPOCH + passed, random_bits);
             let life = Duration::from_secs(life);
             if passed < life * 6 / 10 {
                 prop_assert!(
@@ -68,7 +68,7 @@ mod tests {
                 not_after: UNIX_EPOCH + life * 3,
             };
             prop_assert_eq!(
-                renewal_due(early, UNIX_EPOCH + life, chance),
+                renewal_due(early, UNIX_EPOCH + life, random_bits),
                 Duration::ZERO,
                 "no member accepts it yet"
             );

@@ -302,7 +302,7 @@ impl ClusterNode {
             keys.set_peppers_and_keep(keyring, &store.removed_peppers());
             cache
                 .secret
-                .store(Arc::new(CacheSecret::of_cluster(keyring)));
+                .store(Arc::new(CacheSecret::for_cluster(keyring)));
         }
 
         let me = local_node(
@@ -388,12 +388,12 @@ impl ClusterNode {
         self.environment.get_or_init(|| environment);
 
         // A missing `state_dir` is reported by the check of the configuration.
-        if let Some(trouble) = self
+        if let Some(failure) = self
             .store
-            .trouble()
-            .filter(|trouble| *trouble != StoreError::NoStateDir)
+            .last_error()
+            .filter(|failure| *failure != StoreError::NoStateDir)
         {
-            self.log(LogLevel::Error, "memory", &trouble.to_string());
+            self.log(LogLevel::Error, "memory", &failure.to_string());
         }
 
         for damaged in self.store.damaged() {

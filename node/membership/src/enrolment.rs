@@ -426,7 +426,7 @@ impl EnrolmentClient {
             key,
             request,
             names,
-            authority: AuthorityHash::of(&root),
+            authority: AuthorityHash::from_certificate(&root),
         })
     }
 
@@ -454,7 +454,7 @@ impl EnrolmentClient {
         let roots = last.ok_or(EnrolError::InvalidGrant("no certificate found"))?;
         let root = CertificateDer::from_pem_slice(roots.as_bytes())
             .map_err(|_| EnrolError::InvalidGrant("missing root certificate"))?;
-        if AuthorityHash::of(&root) != self.authority {
+        if AuthorityHash::from_certificate(&root) != self.authority {
             return Err(EnrolError::UntrustedPeer(PeerAuthError::OtherAuthority));
         }
 
@@ -561,8 +561,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Maps a random number to a share from 0 to 1.
-pub(super) fn to_share(chance: u64) -> f64 {
-    (chance >> 11) as f64 / (1u64 << 53) as f64
+pub(super) fn to_share(random_bits: u64) -> f64 {
+    (random_bits >> 11) as f64 / (1u64 << 53) as f64
 }
 
 impl EnrolledCredentials {

@@ -215,7 +215,7 @@ impl JoinMethod {
 
         let wanted = token.unverified_grant().authority;
         let mut roots = CertificateDer::pem_slice_iter(credentials.roots.as_bytes()).flatten();
-        !roots.any(|root| AuthorityHash::of(&root) == wanted)
+        !roots.any(|root| AuthorityHash::from_certificate(&root) == wanted)
     }
 }
 

@@ -141,13 +141,13 @@ async fn ask_owner(part: &ClusterNode, owner: &str, subject: LimitKey) -> LimitK
         query: String::new(),
     };
 
-    match part.request_member_page(&asked).await {
-        MemberApiReply::Page {
+    match part.request_from_member(&asked).await {
+        MemberApiReply::Response {
             status: 200, body, ..
         } => serde_json::from_slice(&body).unwrap_or_else(|error| {
             unknown_account(format!("cannot parse the member's response: {error}"))
         }),
-        MemberApiReply::Page { status, .. } => {
+        MemberApiReply::Response { status, .. } => {
             unknown_account(format!("the member returned status {status}"))
         }
         MemberApiReply::Unreachable { why, .. } => unknown_account(why),

@@ -137,13 +137,13 @@ impl<'a> LockOutPlan<'a> {
             .others
             .iter()
             .filter_map(|role| role.signs.get(region))
-            .map(|authority| authority.made);
+            .map(|authority| authority.created_at);
 
         let stolen = self
             .own
             .iter()
             .filter_map(|role| role.signed.get(region))
-            .map(|it| it.made.min(successor.made + BELIEVED_AHEAD));
+            .map(|it| it.created_at.min(successor.created_at + BELIEVED_AHEAD));
 
         let is_signer = |role: &NodeRole| {
             role.signs.contains_key(region)
@@ -165,7 +165,7 @@ impl<'a> LockOutPlan<'a> {
             until: held
                 .chain(stolen)
                 .chain(earlier.map(|earlier| earlier.until))
-                .fold(successor.made, u64::max),
+                .fold(successor.created_at, u64::max),
             successor: successor.certificate.clone(),
             locked_out: self.name.clone(),
             members: certificates(false),

@@ -33,7 +33,7 @@ pub enum LogOrderError {
 }
 
 impl LogOrder {
-    pub fn of(request: &LogLevelOrder) -> Result<Self, LogOrderError> {
+    pub fn from_request(request: &LogLevelOrder) -> Result<Self, LogOrderError> {
         let Some(level) = &request.level else {
             return match request.duration {
                 Some(_) => Err(LogOrderError::DurationWithoutLevel),

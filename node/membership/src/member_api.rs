@@ -57,7 +57,7 @@ pub struct MemberApiRequest {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberApiReply {
-    Page {
+    Response {
         status: u16,
         content_type: String,
         body: Bytes,
@@ -73,14 +73,14 @@ pub enum MemberApiReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberAnswer {
     pub member: Arc<str>,
-    pub page: Result<Value, api::NoAnswer>,
+    pub reply: Result<Value, api::NoAnswer>,
     /// The time from the request to the cluster member until its response, by the clock of this
     /// node.
     pub waited: Range<SystemTime>,
 }
 
 pub trait AdminApiForMembers: Send + Sync {
-    fn page(
+    fn handle(
         self: Arc<Self>,
         path: String,
         query: String,
@@ -91,7 +91,11 @@ pub trait AdminApiForMembers: Send + Sync {
 /// The internal API by which members pass on configuration documents and try out changes. `None`
 /// stands for an unknown path.
 pub trait DocumentApi: Send + Sync {
-    fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
+    fn handle(
+        self: Arc<Self>,
+        operation: String,
+        query: String,
+    ) -> BoxFuture<'static, Option<Bytes>>;
 }
 
 pub trait QueueCommands: Send + Sync {

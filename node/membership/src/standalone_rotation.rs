@@ -73,7 +73,7 @@ impl Rotation<'_> {
         let is_unfinished = self.keyring.old_ids(Pepper).next().is_some();
         self.remove_old_peppers()?;
         if !is_unfinished || request.new {
-            let key = SecretKey::new(self.records.chance());
+            let key = SecretKey::new(self.records.random_bits());
             let id = key.id();
             self.change(|keyring| {
                 keyring

@@ -299,7 +299,7 @@ impl PeerCheck<'_> {
         chain: &[CertificateDer<'_>],
     ) -> Result<(PeerCertificate, SystemTime), PeerAuthError> {
         let peer = chain::read(chain, self.own.map_or("", |own| &own.roots), self.names)?;
-        let ends = CertificateValidity::of(&chain[0])
+        let ends = CertificateValidity::from_certificate(&chain[0])
             .ok_or(PeerAuthError::Nameless)?
             .not_after;
         if self.lock_outs.load().admits(&peer) {
@@ -413,7 +413,7 @@ impl TlsState {
 
         let wall = world.wall_time();
         let chain = ordered_chain(&chain, &*key, wall);
-        let validity = CertificateValidity::of(&chain[0])
+        let validity = CertificateValidity::from_certificate(&chain[0])
             .ok_or(CredentialsError::Unreadable("the certificate"))?;
         if wall > validity.not_after {
             return Err(CredentialsError::Expired);
@@ -426,7 +426,7 @@ impl TlsState {
         let own = chain::read(&chain, &credentials.roots, names).map_err(CredentialsError::Name)?;
         let issuer_ends = chain[1..]
             .iter()
-            .filter_map(|it| Some(CertificateValidity::of(it)?.not_after))
+            .filter_map(|it| Some(CertificateValidity::from_certificate(it)?.not_after))
             .min();
 
         let certified = CertifiedKey::new(chain, key);
@@ -593,7 +593,7 @@ impl ServerCertVerifier for RootHashVerifier {
         let mut roots = RootCertStore::empty();
         for certificate in between
             .iter()
-            .filter(|certificate| AuthorityHash::of(certificate) == self.authority)
+            .filter(|certificate| AuthorityHash::from_certificate(certificate) == self.authority)
         {
             roots.add(certificate.clone())?;
         }
@@ -648,7 +648,7 @@ impl CertificateValidity {
         ) >= self.not_after
     }
 
-    fn of(certificate: &[u8]) -> Option<Self> {
+    fn from_certificate(certificate: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let validity = parsed.validity();
         Some(Self {

@@ -70,7 +70,7 @@ pub enum PostError<E> {
 
 /// The client credentials that one token request carries.
 #[derive(Default)]
-pub struct ShownProof {
+pub struct PresentedProof {
     authorization: Option<HeaderValue>,
     fields: Vec<(&'static str, String)>,
     /// The secret part of the OAuth client credentials, which must not appear in any error message.
@@ -116,12 +116,12 @@ impl ClientProof {
         fields: &[(&str, &str)],
         world: &dyn World,
         send: impl Fn(Request<Full<Bytes>>) -> Sent,
-    ) -> Result<(HttpResponse, ShownProof), PostError<E>> {
+    ) -> Result<(HttpResponse, PresentedProof), PostError<E>> {
         let (mut audience, mut other_audience) = self.audiences(to);
         loop {
-            let shown = self.show(to, audience, world).await;
-            let shown = shown.map_err(PostError::NoCredentials)?;
-            let request = shown.post(to.url, fields).map_err(PostError::Address)?;
+            let presented = self.show(to, audience, world).await;
+            let presented = presented.map_err(PostError::NoCredentials)?;
+            let request = presented.post(to.url, fields).map_err(PostError::Address)?;
             let response = send(request).await.map_err(PostError::Send)?;
 
             let members = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -136,7 +136,7 @@ impl ClientProof {
                 signer.names_issuer.store(audience != to.url, Relaxed);
             }
 
-            return Ok((response, shown));
+            return Ok((response, presented));
         }
     }
 
@@ -157,22 +157,22 @@ impl ClientProof {
         to: IssuerEndpoint<'_>,
         audience: &str,
         world: &dyn World,
-    ) -> Result<ShownProof, String> {
+    ) -> Result<PresentedProof, String> {
         let client = to.client;
         let id = &*client.client_id;
         Ok(match self {
-            Self::None => ShownProof {
+            Self::None => PresentedProof {
                 fields: vec![("client_id", id.into())],
-                ..ShownProof::default()
+                ..PresentedProof::default()
             },
             Self::Secret(secret) => {
-                ShownProof::of_secret(id, secret, client.secret_in.unwrap_or(to.secret_in))
+                PresentedProof::from_secret(id, secret, client.secret_in.unwrap_or(to.secret_in))
             }
             Self::Certificate(signer) => {
-                ShownProof::of_assertion(id, &signer.sign(id, audience, world)?)
+                PresentedProof::from_assertion(id, &signer.sign(id, audience, world)?)
             }
             Self::WorkloadIdentity(file) => {
-                ShownProof::of_assertion(id, &read_assertion(file, world).await?)
+                PresentedProof::from_assertion(id, &read_assertion(file, world).await?)
             }
         })
     }
@@ -187,8 +187,8 @@ impl ClientProof {
     }
 }
 
-impl ShownProof {
-    pub(crate) fn of_secret(client_id: &str, secret: &Secret, place: SecretPlace) -> Self {
+impl PresentedProof {
+    pub(crate) fn from_secret(client_id: &str, secret: &Secret, place: SecretPlace) -> Self {
         let (authorization, fields) = match place {
             // RFC 6749, section 2.3.1 has both parts escaped before they are joined.
             SecretPlace::Header => (
@@ -214,7 +214,7 @@ impl ShownProof {
         }
     }
 
-    pub(crate) fn of_assertion(client_id: &str, assertion: &str) -> Self {
+    pub(crate) fn from_assertion(client_id: &str, assertion: &str) -> Self {
         let fields = [
             ("client_id", client_id),
             ("client_assertion_type", ASSERTION_TYPE),

@@ -20,7 +20,7 @@ use cluster::{
     offload,
 };
 use config::{ConfigSource, KeyVaultAccess, OsSource, VaultSecret};
-use real_world::{RealWorld, RemoteFiles, run_apart};
+use real_world::{RealWorld, RemoteFiles, run_on_own_thread};
 use std::{
     collections::HashMap,
     fmt, io,
@@ -114,7 +114,7 @@ impl KeyVault {
     /// these files is served.
     pub fn mark_served(&self, files: &[PathBuf]) {
         lock(&self.secrets).mark_served(
-            files.iter().filter_map(|file| VaultSecret::of_path(file)),
+            files.iter().filter_map(|file| VaultSecret::from_path(file)),
             self.world.now(),
         );
     }
@@ -168,7 +168,7 @@ impl KeyVault {
             };
 
             // Without a thread for the pause, the next attempt finds the vault paused.
-            let _ = run_apart(async move { tokio::time::sleep(wait).await });
+            let _ = run_on_own_thread(async move { tokio::time::sleep(wait).await });
         }
     }
 
@@ -252,7 +252,7 @@ impl KeyVault {
 
 impl RemoteFiles for KeyVault {
     fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
-        let secret = VaultSecret::of_path(path)?;
+        let secret = VaultSecret::from_path(path)?;
         if lock(&self.secrets).has_to_ask(&secret, self.world.now()) {
             let mut asking = lock(&self.asking);
 
@@ -271,7 +271,7 @@ impl RemoteFiles for KeyVault {
     }
 
     fn stamp(&self, path: &Path) -> Option<io::Result<FileStamp>> {
-        let changes = lock(&self.secrets).changes(&VaultSecret::of_path(path)?, self.world.now());
+        let changes = lock(&self.secrets).changes(&VaultSecret::from_path(path)?, self.world.now());
         Some(Ok(FileStamp {
             modified: Duration::ZERO,
             changed: Duration::ZERO,

@@ -55,7 +55,7 @@ pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount
 
 impl ApiServer {
     /// Returns the API server of the pod that has these variables.
-    pub fn of_pod(environment: &HashMap<String, String>) -> Option<Self> {
+    pub fn for_pod(environment: &HashMap<String, String>) -> Option<Self> {
         let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
         let (host, port) = (
             variable("KUBERNETES_SERVICE_HOST")?,

@@ -86,7 +86,7 @@ impl ServiceCredentials {
             | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
         }
 
-        let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now)
+        let tokens = TokenKeeper::new(credentials, before.and_then(Self::tokens), now)
             .expect("all other types have tokens");
         let tls = tokens.load_tls(roots, read, wall)?;
         Ok(Self::Token { tokens, tls })

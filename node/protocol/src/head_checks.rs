@@ -239,7 +239,7 @@ pub fn check_head(
         if h2 && is_padded(value.as_bytes()) {
             return Err(RequestHeadError::Value);
         }
-        found.take(FieldKind::of(name), value, h2)?;
+        found.take(FieldKind::from_name(name), value, h2)?;
     }
 
     if size as u64 > bounds.head_size.0 {
@@ -253,7 +253,9 @@ pub fn check_head(
 /// only shoal may set.
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     let is_ordinary = |name: &str| {
-        field::is_token(name) && !name.contains('_') && FieldKind::of(name) == FieldKind::Ordinary
+        field::is_token(name)
+            && !name.contains('_')
+            && FieldKind::from_name(name) == FieldKind::Ordinary
     };
     let is_odd = |name: &&HeaderName| {
         !is_ordinary(name.as_str())
@@ -502,7 +504,7 @@ fn is_length(value: &[u8]) -> bool {
 /// its connection, and not those that name the client.
 pub fn is_editable(name: &HeaderName) -> bool {
     matches!(
-        FieldKind::of(name.as_str()),
+        FieldKind::from_name(name.as_str()),
         FieldKind::Ordinary | FieldKind::Cookie | FieldKind::Origin
     )
 }
@@ -523,7 +525,7 @@ pub fn remove_untrusted_headers(
     }
 
     if fields.contains(FieldKind::Identity) || (fields.contains(FieldKind::Origin) && !trusted) {
-        remove_all(headers, |name| match FieldKind::of(name.as_str()) {
+        remove_all(headers, |name| match FieldKind::from_name(name.as_str()) {
             FieldKind::Identity => !shows_key(name),
             FieldKind::Origin => !trusted,
             _ => false,
@@ -563,7 +565,7 @@ pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     // A header that carried an API key may be left.
     if fields.contains(FieldKind::Identity) {
         remove_all(headers, |name| {
-            FieldKind::of(name.as_str()) == FieldKind::Identity
+            FieldKind::from_name(name.as_str()) == FieldKind::Identity
         });
     }
 }
@@ -606,7 +608,7 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
 pub fn strip_response(headers: &mut HeaderMap) {
     let mut fields = FieldSet::default();
     for name in headers.keys() {
-        fields.insert(FieldKind::of(name.as_str()));
+        fields.insert(FieldKind::from_name(name.as_str()));
     }
 
     if fields.has_hop_by_hop() {
@@ -646,7 +648,7 @@ fn remove_named_early(headers: &mut HeaderMap, is_credential: impl Fn(&HeaderNam
     headers.remove(CONNECTION);
 
     for name in named {
-        let is_ordinary = matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary);
+        let is_ordinary = matches!(FieldKind::from_name(name.as_str()), FieldKind::Ordinary);
         if is_ordinary && name != "close" && !is_credential(&name) {
             headers.remove(name);
         } else {

@@ -58,7 +58,7 @@ pub enum MalformedMessage {
 
 impl MalformedMessage {
     /// Returns the reason if reading failed because of a malformed message.
-    pub fn of(error: &io::Error) -> Option<Self> {
+    pub fn from_error(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref().copied()
     }
 

@@ -54,7 +54,7 @@ pub struct NormalPath<'a> {
 impl<'a> NormalPath<'a> {
     /// Wraps one of the ways in which an endpoint may interpret a path ([`PathReadings`]), so that
     /// it is matched unchanged.
-    pub fn of_reading(reading: &'a str) -> Self {
+    pub fn from_reading(reading: &'a str) -> Self {
         Self {
             text: reading.into(),
             unescaped: None,

@@ -83,7 +83,7 @@ impl SigningKeys {
         )
     }
 
-    pub fn of_cluster(keyring: &Keyring) -> Self {
+    pub fn for_cluster(keyring: &Keyring) -> Self {
         let held = keyring
             .ids(KeyPurpose::Hash)
             .filter_map(|id| keyring.get(KeyPurpose::Hash, id));
@@ -100,7 +100,7 @@ impl BrokerMessage {
     /// Converts a stored request into a signed broker message. `group` is the value of the key by
     /// which the route orders messages. If a broker might refuse that value for its length or its
     /// characters, its hash is used instead.
-    pub fn of(message: Message, group: Option<&[u8]>, keys: &SigningKeys) -> Self {
+    pub fn new(message: Message, group: Option<&[u8]>, keys: &SigningKeys) -> Self {
         let Message {
             envelope,
             method,
@@ -335,7 +335,7 @@ mod tests {
                 .append("x-caller", HeaderValue::from_bytes(value).expect("a value"));
         }
 
-        let stored = BrokerMessage::of(
+        let stored = BrokerMessage::new(
             sent.clone(),
             None,
             &SigningKeys::new([&b"old"[..]].into_iter()),

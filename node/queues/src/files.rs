@@ -7,7 +7,7 @@
 mod commands;
 
 use crate::{
-    books::{self, BooksFile},
+    counters::{self, CountersFile},
     log::{AppendError, Chunk, Loss, MessageLog, Position},
     message::{Envelope, Message, MessageId},
     moves::Moves,
@@ -15,7 +15,7 @@ use crate::{
     request_states::StateRecord,
     segment::RECORD_HEAD,
 };
-use api::queues::Books;
+use api::queues::QueueCounters;
 use bytes::Bytes;
 use cluster::{DiskFile, World};
 use std::{
@@ -74,8 +74,8 @@ pub struct QueueFiles {
     moves: Moves,
     recent: RecentIds,
     file_size: u64,
-    pub(super) books: Books,
-    books_file: BooksFile,
+    pub(super) counters: QueueCounters,
+    counters_file: CountersFile,
     /// Whether no earlier run has left message counters or messages of this queue on disk.
     pub(super) is_new: bool,
     /// Dead letters for which the disk has no room yet, with their failures. They are still among
@@ -91,7 +91,7 @@ pub struct QueueFiles {
     pub(super) untold_loss: Option<(u64, String)>,
     /// Descriptions of failures that no method has returned as an error, and that have yet to be
     /// reported.
-    pub(super) trouble: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 /// A message that is to be stored.
@@ -161,22 +161,23 @@ impl QueueFiles {
             .then(|| disk.read(&path(OWNER)))
             .transpose()?;
 
-        let mut trouble = [damage, more].concat();
-        let mut books_file = BooksFile::new(directory, name);
-        let cause = trouble
+        let mut errors = [damage, more].concat();
+        let mut counters_file = CountersFile::new(directory, name);
+        let cause = errors
             .first()
             .cloned()
             .unwrap_or_else(|| format!("a file in {} was deleted or emptied", directory.display()));
 
-        let before = books_file.read(&*disk).unwrap_or_else(|error| {
-            trouble.push(format!(
+        let before = counters_file.read(&*disk).unwrap_or_else(|error| {
+            errors.push(format!(
                 "cannot read the message counters: {error}; they were reset, so lost messages may \
                  go undetected"
             ));
             None
         });
-        let books = books::reconciled(before.unwrap_or_default(), [waiting.counts, dead.counts]);
-        let lost = books.lost - before.unwrap_or_default().0.lost;
+        let counters =
+            counters::reconciled(before.unwrap_or_default(), [waiting.counts, dead.counts]);
+        let lost = counters.lost - before.unwrap_or_default().0.lost;
 
         Ok(Self {
             world,
@@ -192,14 +193,14 @@ impl QueueFiles {
             moves: Moves::default(),
             recent,
             file_size: FILE_SIZE_MAX,
-            books,
-            books_file,
-            is_new: before.is_none() && books.taken == 0,
+            counters,
+            counters_file,
+            is_new: before.is_none() && counters.taken == 0,
             unburied: BTreeMap::new(),
             lacks_room: false,
             withdrawn: Vec::new(),
             untold_loss: (lost > 0).then(|| (lost, format!("{cause} (since the last run)"))),
-            trouble,
+            errors,
         })
     }
 
@@ -290,7 +291,7 @@ impl QueueFiles {
             self.lacks_room = true;
             refusal
         });
-        self.books.taken += refusal.map_or(taken.len() as u64, |_| 0);
+        self.counters.taken += refusal.map_or(taken.len() as u64, |_| 0);
 
         results
             .into_iter()
@@ -419,7 +420,7 @@ impl QueueFiles {
                     self.note("cannot record a delivery attempt", written);
                     continue;
                 }
-                Progress::Finished => self.books.delivered += 1,
+                Progress::Finished => self.counters.delivered += 1,
                 Progress::Lost => {
                     let cause = format!(
                         "{} is corrupt or missing",
@@ -502,7 +503,7 @@ impl QueueFiles {
     /// Detects queue files that were deleted, and makes room on a full disk.
     pub(super) fn upkeep(&mut self) -> io::Result<()> {
         let disk = self.world.disk();
-        self.books_file.check(&*disk);
+        self.counters_file.check(&*disk);
         if disk
             .stamp(&self.path(LOCK))
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -566,7 +567,7 @@ impl QueueFiles {
             messages, cause, ..
         } in of_waiting.into_iter().chain(of_dead)
         {
-            self.books.lost += messages;
+            self.counters.lost += messages;
             self.untold_loss = Some((
                 self.untold_loss.take().map_or(0, |(before, _)| before) + messages,
                 cause,
@@ -581,9 +582,9 @@ impl QueueFiles {
     pub(super) fn settle(&mut self) {
         self.states.losses.clear();
         let is_synced = self.book_losses() || self.waiting.has_spare() || self.dead.has_spare();
-        let written = self.books_file.write(
+        let written = self.counters_file.write(
             &*self.world.disk(),
-            (self.books, [self.waiting.counts, self.dead.counts]),
+            (self.counters, [self.waiting.counts, self.dead.counts]),
             is_synced,
         );
         self.note("cannot save message counters", written);
@@ -633,7 +634,7 @@ impl QueueFiles {
         if let Some(owner) = self.owner.as_ref()
             && !is_own
         {
-            self.trouble.push(format!(
+            self.errors.push(format!(
                 "configuration document `{document}` cannot reuse this queue name: the queue \
                  previously belonged to document `{owner}` and is not empty"
             ));
@@ -651,7 +652,7 @@ impl QueueFiles {
     }
 
     fn note(&mut self, what: &str, result: io::Result<()>) {
-        self.trouble
+        self.errors
             .extend(result.err().map(|error| format!("{what}: {error}")));
     }
 }

@@ -2,14 +2,14 @@
 //! empties them.
 //!
 //! `segment` defines the file format, `log` manages a sequence of such files, `files` holds all
-//! files of one queue, and `queue` shares them among tasks. `books` counts messages by outcome. A
+//! files of one queue, and `queue` shares them among tasks. `counters` counts messages by outcome. A
 //! queue in a broker has a `broker_link` instead of files for its waiting messages. For both kinds
 //! of queue, `schedule` decides which message is delivered when.
 
-mod books;
 mod broker_link;
 mod broker_message;
 mod commands;
+mod counters;
 mod files;
 mod jobs;
 mod log;
@@ -36,7 +36,7 @@ pub use queue::{Queue, QueueStatus};
 pub use request_states::RequestState;
 pub use schedule::{Entry, Outcome, Schedule};
 
-pub use books::DIRECTORY as BOOKS_DIRECTORY;
+pub use counters::DIRECTORY as BOOKS_DIRECTORY;
 
 use cluster::{World, lock, offload};
 use serde_json::Value;
@@ -126,7 +126,7 @@ impl Queues {
         };
 
         let list = move || {
-            [books::directory_of(&directory), directory].map(|it| {
+            [counters::directory_of(&directory), directory].map(|it| {
                 disk.list(&it)
                     .or_else(cluster::unless_missing)
                     .map_err(|error| (it, error))
@@ -134,13 +134,13 @@ impl Queues {
         };
 
         match offload(&*self.world, list).await {
-            [Ok(books), Ok(files)] => {
+            [Ok(counters), Ok(files)] => {
                 let locks = files
                     .iter()
                     .filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
                 let names = locks
                     .filter_map(|path| path.file_stem())
-                    .chain(books.iter().filter_map(|path| path.file_name()));
+                    .chain(counters.iter().filter_map(|path| path.file_name()));
                 for name in names.filter_map(|name| name.to_str()) {
                     self.get_or_add(&name.into());
                 }

@@ -6,7 +6,7 @@
 //! recounted, and the missing ones count as lost.
 
 use crate::{
-    books::RecordCounts,
+    counters::RecordCounts,
     segment::{self, ATTEMPTS_AT, FILE_HEAD, FINISHED, Found, Marker, RECORD_HEAD, STATE_AT},
 };
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use crate::{
     message::Message,
     request_states::{RequestState, RequestStates},
 };
-use api::queues::Books;
+use api::queues::QueueCounters;
 use cluster::{
     World, lock, log,
     log::{LogArea, LogLevel},
@@ -84,7 +84,7 @@ pub struct QueueStatus {
     pub waiting: u64,
     pub dead: u64,
     pub used: u64,
-    pub books: Books,
+    pub counters: QueueCounters,
     /// Whether no earlier run has left message counters or messages of this queue on disk.
     pub is_new: bool,
     /// When messages were last lost in this run.
@@ -363,7 +363,7 @@ impl Queue {
 
     fn publish(&self, files: &mut QueueFiles) {
         files.settle();
-        for text in files.trouble.drain(..) {
+        for text in files.errors.drain(..) {
             self.report(text);
         }
 
@@ -387,8 +387,8 @@ impl Queue {
             files.dead.counts.waiting,
             files.used(),
         );
-        (status.books, status.is_new, status.needs_upkeep) =
-            (files.books, files.is_new, files.needs_upkeep());
+        (status.counters, status.is_new, status.needs_upkeep) =
+            (files.counters, files.is_new, files.needs_upkeep());
         (status.has_withdrawn, status.has_stream) = (
             !files.withdrawn.is_empty(),
             status.has_stream || files.has_stream,

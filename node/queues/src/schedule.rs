@@ -300,7 +300,7 @@ impl Schedule {
         outcome: Outcome,
         first_retry: Duration,
         now: Instant,
-        chance: u64,
+        random_bits: u64,
     ) -> Option<Progress> {
         self.taken -= 1;
         entry.message.take_if(|_| !entry.is_of_broker);
@@ -328,7 +328,12 @@ impl Schedule {
             Outcome::Failed => {
                 (entry.failed_attempts, entry.postponed) =
                     (entry.failed_attempts.saturating_add(1), 0);
-                let delay = backoff(entry.failed_attempts.into(), chance, first_retry, RETRY_MAX);
+                let delay = backoff(
+                    entry.failed_attempts.into(),
+                    random_bits,
+                    first_retry,
+                    RETRY_MAX,
+                );
                 (
                     now + delay,
                     Some(Progress::FailedAttempts(entry.failed_attempts)),
@@ -343,7 +348,7 @@ impl Schedule {
                     (hold.trials, hold.only.filter(|only| *only == entry.at))
                 });
                 let wait = retry_after
-                    .unwrap_or_else(|| backoff(trials, chance, HOLD_MIN, HOLD_MAX))
+                    .unwrap_or_else(|| backoff(trials, random_bits, HOLD_MIN, HOLD_MAX))
                     .clamp(HOLD_MIN, RETRY_AFTER_MAX);
 
                 let is_alone = before.is_none()
@@ -372,7 +377,7 @@ impl Schedule {
                 // Later than the others, so that a message that alone is refused does not hold up
                 // the queue.
                 (
-                    asked_until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX),
+                    asked_until + backoff(entry.postponed, random_bits, HOLD_MIN, HOLD_MAX),
                     None,
                 )
             }

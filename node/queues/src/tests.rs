@@ -6,7 +6,7 @@ use super::{
     files::{NewMessage, QueueFiles},
     *,
 };
-use api::queues::Books;
+use api::queues::QueueCounters;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use real_world::RealWorld;
@@ -357,7 +357,7 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
             let mut files = running.unwrap_or_else(|| open(directory.path()).expect("it opens"));
             files.upkeep().expect("it can be checked");
 
-            let books = Books {
+            let counters = QueueCounters {
                 taken: 30,
                 delivered: deliver(&mut files),
                 discarded: 0,
@@ -365,11 +365,11 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
             };
             assert_eq!(
                 (
-                    files.books,
-                    books.delivered + lost,
+                    files.counters,
+                    counters.delivered + lost,
                     files.waiting.counts.waiting
                 ),
-                (books, 30, 0),
+                (counters, 30, 0),
                 "accident {number}, {is_stopped}"
             );
             assert_eq!(files.untold_loss.take().map(|(count, _)| count), Some(lost));
@@ -377,8 +377,8 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
             drop(files);
             let files = open(directory.path()).expect("it opens");
             assert_eq!(
-                (files.books, files.untold_loss),
-                (books, None),
+                (files.counters, files.untold_loss),
+                (counters, None),
                 "after accident {number}, {is_stopped}"
             );
         }
@@ -405,8 +405,8 @@ fn what_delivery_has_in_memory_is_not_lost_with_its_file() {
     ]);
     assert_eq!(deliver(&mut files), 20);
     assert_eq!(
-        files.books,
-        Books {
+        files.counters,
+        QueueCounters {
             taken: 30,
             delivered: 21,
             discarded: 0,
@@ -463,7 +463,7 @@ fn delivered_messages_at_the_end_of_a_file_make_room_without_a_copy() {
                 .into_iter()
                 .map(|(_, id)| id)
                 .collect::<Vec<_>>(),
-            files.books.lost
+            files.counters.lost
         ),
         (vec![2, 12, 22], 0)
     );

@@ -102,7 +102,7 @@ pub trait RemoteFiles: Send + Sync {
 
 /// Blocks until a future is done. It runs on a thread and a runtime of its own, so the caller may
 /// be on any thread.
-pub fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
+pub fn run_on_own_thread<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let running = thread::Builder::new()
             .name("apart".into())

@@ -240,7 +240,7 @@ pub struct TunnelSocket<'a>(socket2::SockRef<'a>);
 
 impl<'a> TunnelSocket<'a> {
     /// `None` if the stream is no TCP socket, or has layers above it.
-    pub fn of(stream: &'a BoxStream) -> Option<Self> {
+    pub fn from_stream(stream: &'a BoxStream) -> Option<Self> {
         let stream: &dyn Any = &**stream;
         let real: &RealStream<TcpStream> = stream.downcast_ref()?;
         Some(Self(real.socket.as_ref()?.into()))
@@ -279,7 +279,7 @@ impl<'a> TunnelSocket<'a> {
 pub struct PlainSocket<'a>(&'a mut RealStream<TcpStream>);
 
 impl<'a> PlainSocket<'a> {
-    pub fn of(stream: &'a mut BoxStream) -> Option<Self> {
+    pub fn from_stream(stream: &'a mut BoxStream) -> Option<Self> {
         let stream: &mut dyn Any = &mut **stream;
         stream.downcast_mut().map(Self)
     }

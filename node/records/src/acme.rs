@@ -20,7 +20,7 @@ pub trait AcmeGroup: Serialize + DeserializeOwned {
     /// The number of the field group that holds this type in a replicated record.
     const NUMBER: u32;
 
-    fn of(record: &Record) -> Option<Self> {
+    fn from_record(record: &Record) -> Option<Self> {
         serde_json::from_slice(record.content(Self::NUMBER)?).ok()
     }
 
@@ -143,24 +143,26 @@ impl AcmeGroup for OpenOrder {
 }
 
 pub fn account_id(directory: &str) -> RecordId {
-    RecordId::of(RecordKind::ACME, directory.as_bytes())
+    RecordId::from_name(RecordKind::ACME, directory.as_bytes())
 }
 
 pub fn name_id(directory: &str, name: &str) -> RecordId {
-    RecordId::of(RecordKind::ACME, format!("{directory}\n{name}").as_bytes())
+    RecordId::from_name(RecordKind::ACME, format!("{directory}\n{name}").as_bytes())
 }
 
 impl ReplicatedRecords {
     /// Returns one part of a replicated ACME record, such as the account or the certificate. Does
     /// not wait for other work on records.
     pub fn acme_group<G: AcmeGroup>(&self, id: RecordId) -> Option<G> {
-        G::of(lock(&self.acme).get(&id)?)
+        G::from_record(lock(&self.acme).get(&id)?)
     }
 
     /// Returns the stored ACME certificates of all names and CAs.
     pub fn acme_certificates(&self) -> Vec<StoredCertificate> {
         let all: Vec<Record> = lock(&self.acme).values().cloned().collect();
-        all.iter().filter_map(StoredCertificate::of).collect()
+        all.iter()
+            .filter_map(StoredCertificate::from_record)
+            .collect()
     }
 
     pub fn acme_edit(&self, id: RecordId, groups: Vec<(u32, bytes::Bytes)>) -> RecordEdit {

@@ -48,8 +48,8 @@ pub(crate) struct AuditEntry {
     /// The HTTP method and path of the admin API request.
     what: String,
     /// Path of the resource that the admin API request has created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    made: Option<String>,
+    #[serde(rename = "made", default, skip_serializing_if = "Option::is_none")]
+    created: Option<String>,
     /// Old and new values of what was changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     changed: Option<AuditChanges>,
@@ -61,7 +61,7 @@ pub struct AuditEvent {
     pub who: Arc<str>,
     pub from: Option<String>,
     pub what: String,
-    pub made: Option<String>,
+    pub created: Option<String>,
     pub changed: Option<AuditChanges>,
     pub status: u16,
 }
@@ -80,7 +80,7 @@ impl AuditTail {
     }
 
     pub(crate) fn id(&self, node: &str) -> RecordId {
-        RecordId::of(
+        RecordId::from_name(
             RecordKind::AUDIT,
             format!("{node}/{}/{}", self.life, self.number).as_bytes(),
         )
@@ -128,7 +128,7 @@ pub fn record_event(
         "who": event.who,
         "from": event.from,
         "what": event.what.chars().take(FIELD_MAX).collect::<String>(),
-        "made": event.made,
+        "made": event.created,
         "changed": event.changed,
         "status": event.status,
     })
@@ -146,7 +146,7 @@ pub fn record_event(
             who: event.who.clone(),
             from: event.from,
             what: event.what,
-            made: event.made,
+            created: event.created,
             changed: event.changed,
             status: event.status,
         };
@@ -201,7 +201,7 @@ pub fn page(
             lists
                 .entry(node.clone())
                 .or_default()
-                .insert((entry.life, entry.number), HashLink::of(&entry, content));
+                .insert((entry.life, entry.number), HashLink::new(&entry, content));
         }
 
         let entries = selected.into_iter().filter_map(|(sort_key, id)| {
@@ -247,7 +247,7 @@ fn shown_entry(node: &Arc<str>, entry: AuditEntry) -> AuditLogEntry {
         who: entry.who,
         from: entry.from,
         what: entry.what,
-        made: entry.made,
+        created: entry.created,
         changed: entry.changed.map(|changes| changes.0),
         status: entry.status,
     }
@@ -266,7 +266,7 @@ struct HashLink {
 }
 
 impl HashLink {
-    fn of(entry: &AuditEntry, content: &[u8]) -> Self {
+    fn new(entry: &AuditEntry, content: &[u8]) -> Self {
         // A text that is not a hash matches no entry.
         let bits = |hash: &str| u128::from_str_radix(hash, 16).unwrap_or_default();
         Self {
@@ -312,7 +312,7 @@ mod tests {
                 before = hash(&content);
                 list.insert(
                     (*life, number),
-                    HashLink::of(&from_json(Some(&content)).expect("an entry"), &content),
+                    HashLink::new(&from_json(Some(&content)).expect("an entry"), &content),
                 );
             }
         }
@@ -330,7 +330,7 @@ mod tests {
             who,
             from: None,
             what,
-            made: None,
+            created: None,
             changed: None,
             status: 202,
         }
@@ -348,15 +348,15 @@ mod tests {
         let before = format!("{:032x}", list[&(1, 5)].own);
         let same = entry(1, 6, before.clone());
         assert_eq!(
-            list.insert((1, 6), HashLink::of(&same, &to_json(&same))),
-            Some(HashLink::of(&same, &to_json(&same)))
+            list.insert((1, 6), HashLink::new(&same, &to_json(&same))),
+            Some(HashLink::new(&same, &to_json(&same)))
         );
 
         let changed = AuditEntry {
             status: 200,
             ..same
         };
-        list.insert((1, 6), HashLink::of(&changed, &to_json(&changed)));
+        list.insert((1, 6), HashLink::new(&changed, &to_json(&changed)));
         assert!(!is_unbroken(&list));
     }
 

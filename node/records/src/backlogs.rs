@@ -28,7 +28,7 @@ pub struct NodeBacklog {
 }
 
 impl NodeBacklog {
-    pub(super) fn of(record: &Record) -> Option<Self> {
+    pub(super) fn from_record(record: &Record) -> Option<Self> {
         if record.kind != RecordKind::BACKLOG {
             return None;
         }
@@ -66,7 +66,7 @@ impl ReplicatedRecords {
             return Ok(Vec::new());
         }
 
-        let id = RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes());
+        let id = RecordId::from_name(RecordKind::BACKLOG, backlog.node.as_bytes());
         let content = serde_json::json!(backlog).to_string();
         let groups = vec![(GROUP, content.into())];
         self.write(vec![RecordEdit {

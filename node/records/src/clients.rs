@@ -182,19 +182,19 @@ pub fn make(
     }
 
     let terms = changes::changed_terms(command.into_change(), ApiKeyTerms::default(), wall)?;
-    let (id, wish) = new_key_id(records, body, context)?;
-    if let Some(before) = made_before(records, id, wish.as_ref())? {
+    let (id, command_hash) = new_key_id(records, body, context)?;
+    if let Some(before) = created_before(records, id, command_hash.as_ref())? {
         return Ok(before);
     }
 
     let (client_edit, owner) = client_for(records, &client, context)?;
     let generated = records
         .keys
-        .generate(&env, id, &records.chance())
+        .generate(&env, id, &records.random_bits())
         .ok_or_else(unready)?;
 
     let proof = ApiKeyProof {
-        wish,
+        command_hash,
         ..generated.to_proof(client, owner, env.into(), wall)
     };
     let edits = client_edit
@@ -214,7 +214,10 @@ fn new_key_id(
     context: &ChangeContext<'_>,
 ) -> Result<(ApiKeyId, Option<Arc<str>>), ChangeError> {
     let Some(idempotency_key) = context.idempotency_key else {
-        return Ok((ApiKeyId::new(u128::from_be_bytes(records.chance())), None));
+        return Ok((
+            ApiKeyId::new(u128::from_be_bytes(records.random_bits())),
+            None,
+        ));
     };
 
     // Different operators may use the same `Idempotency-Key`.
@@ -222,22 +225,26 @@ fn new_key_id(
         .keys
         .keyed_hash(format!("{} {idempotency_key}", context.author).as_bytes())
         .zip(records.keys.keyed_hash(command));
-    let (id, wish) = hashes.ok_or_else(unready)?;
-    Ok((ApiKeyId::new(id), Some(format!("{wish:032x}").into())))
+    let (id, command_hash) = hashes.ok_or_else(unready)?;
+    Ok((
+        ApiKeyId::new(id),
+        Some(format!("{command_hash:032x}").into()),
+    ))
 }
 
 /// If the command to create this API key has run before, returns its result again, without the
-/// key's secret. Fails if `wish`, the hash of the command, differs from the stored one.
-fn made_before(
+/// key's secret. Fails if `command_hash`, the hash of the command, differs from the stored one.
+fn created_before(
     records: &ReplicatedRecords,
     id: ApiKeyId,
-    wish: Option<&Arc<str>>,
+    command_hash: Option<&Arc<str>>,
 ) -> Result<Option<AppliedChange<CreatedApiKey>>, ChangeError> {
     let Some(before) = records.with_replica(|replica| replica.get(id.record_id())) else {
         return Ok(None);
     };
     let proof: Option<ApiKeyProof> = from_json(before.content(API_KEY_PROOF_GROUP));
-    if wish.is_none() || proof.and_then(|proof| proof.wish).as_ref() != wish {
+    if command_hash.is_none() || proof.and_then(|proof| proof.command_hash).as_ref() != command_hash
+    {
         return Err(ChangeError::IdempotencyKeyReused);
     }
     unchanged(before, |record| created_key(records, record)).map(Some)

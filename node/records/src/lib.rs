@@ -179,11 +179,11 @@ impl ReplicatedRecords {
             .as_ref()
             .is_some_and(|directory| disk.is_absent(&directory.join(RECORDS_FILE)));
 
-        let records = Self::of(world, site.name.clone(), keys, |take| {
+        let records = Self::from_parts(world, site.name.clone(), keys, |take| {
             RecordStore::open(disk, site.state_dir.as_deref(), take)
         });
         Self {
-            is_blank: is_new || records.store.trouble().is_some(),
+            is_blank: is_new || records.store.last_error().is_some(),
             ..records
         }
     }
@@ -191,12 +191,12 @@ impl ReplicatedRecords {
     /// Creates a store that keeps replicated records in memory only.
     pub fn in_memory(world: Arc<dyn World>, origin: &str) -> Self {
         let disk = world.disk();
-        Self::of(world, origin.into(), Arc::default(), |take| {
+        Self::from_parts(world, origin.into(), Arc::default(), |take| {
             RecordStore::open(disk, None, take)
         })
     }
 
-    fn of(
+    fn from_parts(
         world: Arc<dyn World>,
         origin: Arc<str>,
         keys: Arc<ApiKeyRegistry>,
@@ -205,7 +205,7 @@ impl ReplicatedRecords {
         let wall = world.wall_time();
         let mut state = RecordState::default();
         let (store, loaded) = open(&mut |record| state.replica.load(&record));
-        let error = store.trouble().cloned();
+        let error = store.last_error().cloned();
         if let Some(error) = &error {
             // With only a part of the records, keys could be valid whose revocation is in the other
             // part.
@@ -233,9 +233,9 @@ impl ReplicatedRecords {
         let mut backlogs = BTreeMap::new();
         let mut withdrawn_keys = lost_keys::WithdrawnKeys::default();
         keys.apply_records(state.replica.iter().inspect(|record| {
-            documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)));
+            documents.extend(ChangeRecord::from_record(record).map(|it| (record.id, it)));
             acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
-            backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
+            backlogs.extend(backlogs::NodeBacklog::from_record(record).map(|it| (record.id, it)));
             withdrawn_keys.apply(record);
         }));
 
@@ -501,7 +501,7 @@ impl ReplicatedRecords {
             self.token_revoked.notify_waiters();
         }
 
-        for change in records.iter().filter_map(ChangeRecord::of) {
+        for change in records.iter().filter_map(ChangeRecord::from_record) {
             lock(&self.unfollowed).insert(change.id(), change.clone());
             lock(&self.documents).insert(change.id(), change);
             self.document_changed.notify_one();
@@ -517,7 +517,7 @@ impl ReplicatedRecords {
 
         for (id, backlog) in records
             .iter()
-            .filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?)))
+            .filter_map(|record| Some((record.id, backlogs::NodeBacklog::from_record(record)?)))
         {
             lock(&self.backlogs).insert(id, backlog);
         }
@@ -561,7 +561,7 @@ impl ReplicatedRecords {
         self.world.wall_time()
     }
 
-    pub fn chance<const N: usize>(&self) -> [u8; N] {
+    pub fn random_bits<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         for some in bytes.chunks_mut(8) {
             some.copy_from_slice(&self.world.random_u64().to_le_bytes()[..some.len()]);

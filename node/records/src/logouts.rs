@@ -19,7 +19,7 @@ impl ReplicatedRecords {
         author: &Arc<str>,
     ) -> Result<Vec<Record>, RecordWriteError> {
         let edit = |name: &&str| RecordEdit {
-            id: RecordId::of(
+            id: RecordId::from_name(
                 RecordKind::REVOKED_TOKEN,
                 format!("\0forget {name}").as_bytes(),
             ),
@@ -29,7 +29,7 @@ impl ReplicatedRecords {
                 1,
                 to_json(&ForgetCommand {
                     forget: name.to_string(),
-                    nonce: u32::from_le_bytes(self.chance()),
+                    nonce: u32::from_le_bytes(self.random_bits()),
                 }),
             )],
             end: false,

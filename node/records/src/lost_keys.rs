@@ -62,7 +62,7 @@ impl WithdrawnKeys {
         self.notes.values().any(|note| note.pepper == secret)
     }
 
-    fn of_client(&self, client: &str) -> impl Iterator<Item = (RecordId, &Note)> {
+    fn for_client(&self, client: &str) -> impl Iterator<Item = (RecordId, &Note)> {
         self.by_client
             .range((client.into(), RecordId([0; 16]))..=(client.into(), RecordId([u8::MAX; 16])))
             .filter_map(|(_, id)| Some((*id, self.notes.get(id)?)))
@@ -116,7 +116,7 @@ impl ReplicatedRecords {
         ids.retain(|id| self.with_replica(|replica| replica.get(*id)).is_none());
 
         let withdrawn = lock(&self.withdrawn_keys);
-        for (id, note) in withdrawn.of_client(client) {
+        for (id, note) in withdrawn.for_client(client) {
             if !note
                 .pepper
                 .parse()
@@ -140,5 +140,5 @@ fn is_restricted(key: &ApiKey) -> bool {
 }
 
 fn note_id(key: ApiKeyId) -> RecordId {
-    RecordId::of(RecordKind::WITHDRAWN_KEY, &key.record_id().0)
+    RecordId::from_name(RecordKind::WITHDRAWN_KEY, &key.record_id().0)
 }

@@ -32,7 +32,7 @@ impl ReplicatedRecords {
             return Ok(Vec::new());
         }
 
-        let key = SecretKey::new(self.chance());
+        let key = SecretKey::new(self.random_bits());
         let edit = self.keys.create_lookup_key(&key, &self.origin, self.wall());
         self.write(vec![edit.ok_or(RecordWriteError::NotCaughtUp)?])
     }

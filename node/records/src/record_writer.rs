@@ -207,10 +207,10 @@ impl ReplicatedRecords {
     /// Stores all replicated records that are not on the disk yet. Blocks.
     pub fn require_stored(&self) -> Result<(), RecordWriteError> {
         while self.write_batch() {}
-        match self.store.trouble().cloned() {
+        match self.store.last_error().cloned() {
             None if !self.has_unwritten() => Ok(()),
-            trouble => Err(RecordWriteError::Disk(
-                trouble.or(self.last_error()).unwrap_or_else(no_answer),
+            failure => Err(RecordWriteError::Disk(
+                failure.or(self.last_error()).unwrap_or_else(no_answer),
             )),
         }
     }
@@ -229,7 +229,7 @@ impl ReplicatedRecords {
     /// Refuses to create a credential that no node would store. An existing one may always be
     /// revoked: it has come from a member with a disk, which gets the change when it is back.
     pub fn check_storage(&self, cluster: Option<&ClusterView>) -> Result<(), RecordWriteError> {
-        let has_no_state_dir = matches!(self.store.trouble(), Some(StoreError::NoStateDir));
+        let has_no_state_dir = matches!(self.store.last_error(), Some(StoreError::NoStateDir));
         if has_no_state_dir && cluster.is_none_or(ClusterView::is_diskless) {
             return Err(RecordWriteError::Diskless);
         }

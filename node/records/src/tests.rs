@@ -70,7 +70,7 @@ fn records_on(store: &TestStore) -> ReplicatedRecords {
     keys.set_peppers(&Keyring::new(
         [1, 2, 3].map(|bits| SecretKey::new([bits; 32])),
     ));
-    ReplicatedRecords::of(Arc::new(RealWorld::new()), "a".into(), keys, |take| {
+    ReplicatedRecords::from_parts(Arc::new(RealWorld::new()), "a".into(), keys, |take| {
         RecordStore::from_store(Box::new(store.clone()), take)
     })
 }
@@ -140,7 +140,7 @@ fn records_of_other_nodes_are_stored_until_the_disk_is_full() {
     let edit = |name: u32| {
         let groups = vec![(1, b"x"[..].into())];
         RecordEdit {
-            id: RecordId::of(RecordKind::CLIENT, &name.to_le_bytes()),
+            id: RecordId::from_name(RecordKind::CLIENT, &name.to_le_bytes()),
             kind: RecordKind::CLIENT,
             author: "ops".into(),
             groups,
@@ -185,7 +185,7 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
     let edit = |number: u32, text: &'static str| {
         let groups = vec![(number, text.as_bytes().into())];
         RecordEdit {
-            id: RecordId::of(RecordKind::CLIENT, b"1"),
+            id: RecordId::from_name(RecordKind::CLIENT, b"1"),
             kind: RecordKind::CLIENT,
             author: "ops".into(),
             groups,
@@ -247,7 +247,7 @@ fn an_edit_that_lost_is_stored_after_a_backup_has_released_the_file() {
     let edit = |text: &'static str| {
         let groups = vec![(1, text.as_bytes().into())];
         RecordEdit {
-            id: RecordId::of(RecordKind::CLIENT, b"1"),
+            id: RecordId::from_name(RecordKind::CLIENT, b"1"),
             kind: RecordKind::CLIENT,
             author: "ops".into(),
             groups,

@@ -157,7 +157,7 @@ fn tokens(all: &[ApiKeyReport]) -> String {
             or_dash(&token.client),
             or_dash(&token.state),
             token.scopes.join(" "),
-            day(&token.made),
+            day(&token.created_at),
             day(token.expires.as_deref().unwrap_or_default()),
         ]
     };
@@ -199,7 +199,7 @@ fn changes(changed: Option<&Map<String, Value>>) -> String {
 fn audit(page: &AuditLogPage) -> String {
     let row = |entry: &AuditLogEntry| {
         let made = entry
-            .made
+            .created
             .as_ref()
             .map(|made| format!(" created {made}"))
             .unwrap_or_default();

@@ -107,7 +107,8 @@ struct BackupSummary {
     cluster: Option<Arc<str>>,
     region: Arc<str>,
     node: Arc<str>,
-    made: String,
+    #[serde(rename = "made")]
+    created_at: String,
     records: usize,
     has_documents: bool,
     has_usage: bool,
@@ -125,7 +126,7 @@ impl BackupSummary {
             cluster: label.cluster,
             region: label.region,
             node: label.node,
-            made: label.made,
+            created_at: label.created_at,
             records: backup.len(),
             has_documents: backup.has_documents(),
             has_usage: has_directory(backup, usage::DIRECTORY),

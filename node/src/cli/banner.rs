@@ -20,7 +20,7 @@ pub(super) struct StartupBanner {
 }
 
 impl StartupBanner {
-    pub(super) fn of(running: &RunningNode, source: Option<String>) -> Self {
+    pub(super) fn new(running: &RunningNode, source: Option<String>) -> Self {
         let gateway = running.gateway();
         let mut listeners = Vec::new();
         for (name, address) in running.addresses() {

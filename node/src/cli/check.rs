@@ -84,7 +84,7 @@ pub(super) fn check(
     let shape = loaded
         .gateway
         .as_ref()
-        .map(|it| ConfigSummary::of(it, checked));
+        .map(|it| ConfigSummary::new(it, checked));
     let referenced = match loaded.gateway.take() {
         Some(gateway) if reads_files => check_files(context.world.clone(), gateway),
         _ => Default::default(),
@@ -101,7 +101,7 @@ pub(super) fn check(
         move_to_disk(place, &folders);
     }
 
-    let mut tally = ProblemCounts::of(&loaded.problems);
+    let mut tally = ProblemCounts::from_problems(&loaded.problems);
     tally.errors += obstacles.len();
     let file = path.display().to_string();
     match args.output {
@@ -303,7 +303,7 @@ struct ConfigSummary {
 }
 
 impl ConfigSummary {
-    fn of(gateway: &GatewayConfig, checked: Checked) -> Self {
+    fn new(gateway: &GatewayConfig, checked: Checked) -> Self {
         let routes = gateway
             .routes
             .iter()

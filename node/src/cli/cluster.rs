@@ -128,7 +128,7 @@ fn init(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
+    let here = ConfiguredNode::new(args.config.as_ref(), context, terminal)?;
     let life = certificate_life(args.certificate_life)?;
     let key_file = args
         .root_key
@@ -405,7 +405,7 @@ fn issue_token(
         });
     }
 
-    let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
+    let here = ConfiguredNode::new(args.config.as_ref(), context, terminal)?;
     let memory = Arc::new(here.memory(context)?);
     if memory.keyring().is_none() {
         return Err(CliError {

@@ -21,7 +21,7 @@ pub(super) struct ConfiguredNode {
 impl ConfiguredNode {
     /// Reads a node's configuration file. Fails unless the node is in a cluster that signs its own
     /// certificates.
-    pub(super) fn of(
+    pub(super) fn new(
         named: Option<&PathBuf>,
         context: &CliContext,
         terminal: &mut Terminal<'_>,

@@ -84,7 +84,7 @@ pub(super) fn convert(
 
     if let Some(converted) = text
         .as_deref()
-        .and_then(|text| of_gateway(args, text, context))
+        .and_then(|text| for_gateway(args, text, context))
     {
         return report(&converted.map_err(failed)?, terminal);
     }
@@ -164,7 +164,7 @@ pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, 
 }
 
 /// Converts a configuration of nginx or Kong. `None` if `text` is neither.
-fn of_gateway(
+fn for_gateway(
     args: &Args,
     text: &str,
     context: &CliContext,

@@ -67,7 +67,7 @@ const LAST_REQUESTS: Duration = Duration::from_millis(500);
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
     #[command(subcommand)]
-    wish: Option<DemoCommand>,
+    demo_command: Option<DemoCommand>,
     /// Rate of generated traffic, in requests per second.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rate: u32,
@@ -85,8 +85,8 @@ pub(super) fn demo(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let runtime = Threads::shared().map_err(|error| setup_failed(&error))?;
-    if let Some(wish) = &args.wish {
-        return runtime.block_on(control::send_command(wish, context, terminal));
+    if let Some(demo_command) = &args.demo_command {
+        return runtime.block_on(control::send_command(demo_command, context, terminal));
     }
 
     let directory = DemoDirectory::create(context)?;
@@ -146,7 +146,7 @@ pub(super) fn demo(
             nodes.nodes[0].gateway,
             rate.div_ceil(10),
             tally.clone(),
-            move |chance, host| traffic::versioned_request(&keys, chance, host),
+            move |random_bits, host| traffic::versioned_request(&keys, random_bits, host),
         );
 
         let versioned = async {
@@ -192,7 +192,7 @@ async fn sleep_or_forever(duration: Option<Duration>) {
 
 fn summary(tally: &StatusCounts) -> String {
     let classes = (2..=5)
-        .map(|class| (class, tally.of(class)))
+        .map(|class| (class, tally.get(class)))
         .filter(|(_, number)| *number > 0);
     let classes: Vec<_> = classes
         .map(|(class, number)| format!("{number} × {class}xx"))
@@ -586,7 +586,7 @@ mod tests {
         };
 
         let args = Args {
-            wish: None,
+            demo_command: None,
             rate: 100,
             no_traffic: false,
             lasts: Some(Duration::from_millis(300)),

@@ -427,7 +427,7 @@ fn open(
         return Ok((KeyringStore::File(file.clone()), keyring));
     }
 
-    let here = ConfiguredNode::of(at.config.as_ref(), context, terminal)?;
+    let here = ConfiguredNode::new(at.config.as_ref(), context, terminal)?;
     let memory = here.memory(context)?;
     let Some(keyring) = memory.keyring() else {
         let message = format!("no keyring found in {}", here.directory.display());

@@ -355,7 +355,7 @@ pub(super) fn keys(
             let all =
                 admin.fetch_all::<ApiKeyReport>(&format!("/v1/apikeys?limit=500{of}"), context)?;
             let all = sorted(all, |key| {
-                (key.client.clone(), key.made.clone(), key.id.clone())
+                (key.client.clone(), key.created_at.clone(), key.id.clone())
             });
 
             match output {

@@ -94,7 +94,7 @@ fn change(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    if let Err(error) = LogOrder::of(&order) {
+    if let Err(error) = LogOrder::from_request(&order) {
         let example = "for example, run `shoal log set dns=debug --for 5m`";
         return Err(CliError::usage(error.to_string(), example));
     }

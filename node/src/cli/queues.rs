@@ -8,7 +8,7 @@ use super::{
 };
 use admin::analysis::watch::rounded;
 use api::queues::{
-    AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget,
+    AbsentNode, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget, QueueCounters,
     QueueOrderReport, QueueReport,
 };
 use lifecycle::problem_counts::count;
@@ -299,7 +299,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
             or_dash(it.oldest_ms.map(span)),
             dead,
             used,
-            or_dash(it.books.map(|books| books.lost.to_string())),
+            or_dash(it.counters.map(|counters| counters.lost.to_string())),
         ]
     };
 
@@ -332,7 +332,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
             of(false).chain(of(true).max()).reduce(|a, b| a + b)
         };
 
-        let lost = sum(|it| it.books.map(|books| books.lost));
+        let lost = sum(|it| it.counters.map(|counters| counters.lost));
         rows.extend((nodes.len() > 1).then(|| {
             row(&QueueReport {
                 queue: nodes[0].queue.clone(),
@@ -343,9 +343,9 @@ fn queues_text(reports: &[QueueReport]) -> String {
                 oldest_ms: nodes.iter().filter_map(|it| it.oldest_ms).max(),
                 used: sum(|it| it.used),
                 size: nodes.iter().map(|it| it.size).sum(),
-                books: lost.map(|lost| Books {
+                counters: lost.map(|lost| QueueCounters {
                     lost,
-                    ..Books::default()
+                    ..QueueCounters::default()
                 }),
                 ..QueueReport::default()
             })

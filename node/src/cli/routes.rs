@@ -72,7 +72,7 @@ pub(super) fn routes(
             .admin
             .fetch_all::<RouteDescription>("/v1/routes?search=k8s.&limit=500", context)
         {
-            Ok(listed) => of_objects.extend(listed.iter().flat_map(of_object)),
+            Ok(listed) => of_objects.extend(listed.iter().flat_map(for_object)),
             Err(error) => writeln!(
                 terminal.err,
                 "cannot list routes from Kubernetes objects (requires a running node): {}",
@@ -165,7 +165,7 @@ struct ObjectRouteLine {
 
 /// Returns a line for each match of a route that comes from a Kubernetes object, and none for other
 /// routes.
-fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
+fn for_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
     let Some(object) = &route.object else {
         return Vec::new();
     };

@@ -59,7 +59,7 @@ pub(super) fn serve(
         let mut signals = Signals::new()?;
         let running = start_with_options(context.world.clone(), gateway, given).await?;
         let source = files.as_ref().map(|files| files.path.display().to_string());
-        let mut banner = StartupBanner::of(&running, source);
+        let mut banner = StartupBanner::new(&running, source);
         if let Some(address) = running.admin_address() {
             remove_old_tokens(address, context);
         }

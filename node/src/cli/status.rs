@@ -114,7 +114,7 @@ pub(super) fn status(
 
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", serde_json::json!(status))?,
-        OutputFormat::Text => write!(terminal.out, "{}", text::of(&status))?,
+        OutputFormat::Text => write!(terminal.out, "{}", text::render(&status))?,
     }
 
     Ok(if is_well { Exit::Ok } else { Exit::Failed })

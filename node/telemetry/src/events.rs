@@ -95,7 +95,7 @@ impl EventKind {
         self.into()
     }
 
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         name.parse().ok()
     }
 }
@@ -297,7 +297,13 @@ mod tests {
 
     #[test]
     fn a_kind_is_found_by_its_name() {
-        assert!(EventKind::VARIANTS.iter().enumerate().all(|(at, kind)| *kind as usize == at && EventKind::of(kind.name()) == Some(*kind)));
-        assert_eq!(EventKind::of("breaker"), None);
+        assert!(
+            EventKind::VARIANTS
+                .iter()
+                .enumerate()
+                .all(|(at, kind)| *kind as usize == at
+                    && EventKind::from_name(kind.name()) == Some(*kind))
+        );
+        assert_eq!(EventKind::from_name("breaker"), None);
     }
 }

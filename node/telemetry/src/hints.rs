@@ -30,7 +30,7 @@ impl Hint {
     }
 
     /// A hint that is shown only with its request, and not in `shoal status`.
-    pub fn of_single_request(topic: &'static str, text: &str) -> Self {
+    pub fn for_single_request(topic: &'static str, text: &str) -> Self {
         Self::new(topic, "").with_risky_advice(text)
     }
 

@@ -56,7 +56,7 @@ pub enum Outcome {
 
 impl Outcome {
     #[inline]
-    pub fn of_status(status: u16) -> Self {
+    pub fn from_status(status: u16) -> Self {
         match status {
             ..400 => Self::Served,
             _ if EndpointFailure::is_status(status) => Self::Failed,
@@ -277,7 +277,7 @@ impl Subjects {
 
         for ((kind, name), (counter, history)) in histories
             .iter()
-            .filter(|(_, (_, history))| history.has_had_trouble())
+            .filter(|(_, (_, history))| history.has_had_failures())
         {
             if *kind == SubjectKind::Route
                 && let count @ 1.. = history

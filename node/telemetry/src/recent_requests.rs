@@ -76,11 +76,11 @@ pub struct RequestOutcome {
 
 impl RequestKind {
     /// Returns why a request is kept in the list of recent requests, or `None` if it is not.
-    /// `chance` is random.
-    pub fn of(
+    /// `random_bits` is random.
+    pub fn new(
         outcome: &RequestOutcome,
         settings: &RecentRequestsConfig,
-        chance: u64,
+        random_bits: u64,
     ) -> Option<Self> {
         if settings.memory.0 == 0 {
             return None;
@@ -92,7 +92,7 @@ impl RequestKind {
             _ if outcome.has_error || outcome.result == Outcome::Refused => Some(Self::Refused),
             _ if outcome.waited >= settings.slow => Some(Self::Slow),
             _ if outcome.is_retried => Some(Self::Retried),
-            _ => (((chance >> 32) as f64 / (1u64 << 32) as f64) < settings.share.0)
+            _ => (((random_bits >> 32) as f64 / (1u64 << 32) as f64) < settings.share.0)
                 .then_some(Self::Sampled),
         }
     }
@@ -211,7 +211,7 @@ mod tests {
             waited: Duration::from_millis(3),
         };
 
-        let kind = |outcome, chance| RequestKind::of(&outcome, &settings(1_000), chance);
+        let kind = |outcome, random_bits| RequestKind::new(&outcome, &settings(1_000), random_bits);
         assert_eq!(
             kind(
                 RequestOutcome {
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(kind(good, 0), Some(RequestKind::Sampled));
         assert_eq!(kind(good, u64::MAX), None);
         assert_eq!(
-            RequestKind::of(
+            RequestKind::new(
                 &RequestOutcome {
                     status: 502,
                     ..good

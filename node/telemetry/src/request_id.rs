@@ -30,11 +30,16 @@ struct UuidText([u8; 36]);
 
 impl RequestId {
     /// Uses the id of a trusted proxy, or else creates one.
-    pub fn of(headers: &HeaderMap, trusted: bool, wall: SystemTime, chance: [u64; 2]) -> Self {
+    pub fn from_headers(
+        headers: &HeaderMap,
+        trusted: bool,
+        wall: SystemTime,
+        random_bits: [u64; 2],
+    ) -> Self {
         if trusted && let Some(given) = Self::given(headers) {
             return given;
         }
-        Self::new(wall, chance)
+        Self::new(wall, random_bits)
     }
 
     /// Returns the id in `X-Request-Id`, if the request has exactly one such header and its value
@@ -49,12 +54,12 @@ impl RequestId {
         is_valid.then(|| Self(RequestIdValue::External(id.clone())))
     }
 
-    /// Creates a request id, a UUID of version 7, from the time and the random bits in `chance`. A
+    /// Creates a request id, a UUID of version 7, from the time and the random bits in `random_bits`. A
     /// time before 1970 counts as 1970.
-    pub fn new(wall: SystemTime, chance: [u64; 2]) -> Self {
+    pub fn new(wall: SystemTime, random_bits: [u64; 2]) -> Self {
         let millis = unix_time(wall).as_millis() as u64;
-        let high = millis << 16 | 0x7000 | chance[0] & 0x0fff;
-        let low = chance[1] >> 2 | 1 << 63;
+        let high = millis << 16 | 0x7000 | random_bits[0] & 0x0fff;
+        let low = random_bits[1] >> 2 | 1 << 63;
         let mut digits = [0; 32];
         crate::traces::write_hex(
             &mut digits,
@@ -136,7 +141,7 @@ mod tests {
                 )
             })
             .collect();
-        let id = RequestId::of(&headers, trusted, WALL, [1, 2]);
+        let id = RequestId::from_headers(&headers, trusted, WALL, [1, 2]);
         assert_eq!(given == [id.as_str()], is_used, "{given:?}");
         assert_eq!(id.header(), id.as_str());
     }
@@ -165,10 +170,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn later_ids_sort_later(early in 0u64..1 << 40, later in 1u64..1 << 40, chance: [u64; 4]) {
+        fn later_ids_sort_later(early in 0u64..1 << 40, later in 1u64..1 << 40, random_bits: [u64; 4]) {
             let at = |millis| UNIX_EPOCH + Duration::from_millis(millis);
-            let first = RequestId::new(at(early), [chance[0], chance[1]]);
-            let second = RequestId::new(at(early + later), [chance[2], chance[3]]);
+            let first = RequestId::new(at(early), [random_bits[0], random_bits[1]]);
+            let second = RequestId::new(at(early + later), [random_bits[2], random_bits[3]]);
             prop_assert!(first.as_str() < second.as_str());
             prop_assert_eq!(&first.as_str()[14..15], "7");
             prop_assert!("89ab".contains(&first.as_str()[19..20]));

@@ -63,12 +63,12 @@ impl Default for RequestSample {
 }
 
 impl RequestSample {
-    /// Decides by the random number `chance` whether to sample a request. If so, returns its
+    /// Decides by the random number `random_bits` whether to sample a request. If so, returns its
     /// weight: the number of requests that it stands for.
     #[inline(always)]
-    pub fn draw(&self, slot: SampleSlot, chance: u32) -> Option<u32> {
+    pub fn draw(&self, slot: SampleSlot, random_bits: u32) -> Option<u32> {
         let mask = self.route_masks[slot.index()].load(Relaxed) | self.node_mask.load(Relaxed);
-        if chance & mask == 0 {
+        if random_bits & mask == 0 {
             Some(mask + 1)
         } else {
             None

@@ -41,7 +41,7 @@ pub struct SpanId([u8; 8]);
 impl Trace {
     /// Continues the caller's trace, or begins one. The numbers are random: one for the span, and
     /// two for a trace that begins here.
-    pub fn of(headers: &HeaderMap, span: u64, trace: [u64; 2]) -> Self {
+    pub fn from_headers(headers: &HeaderMap, span: u64, trace: [u64; 2]) -> Self {
         let (span_id, has_headers) = (SpanId::new(span), has_trace_headers(headers));
         match if has_headers {
             caller_ids(headers)
@@ -65,7 +65,7 @@ impl Trace {
 
     /// Returns a random number that is always the same for this request. All sampling decides by
     /// it, so that the requests that are traced are also those that are logged and remembered.
-    pub fn chance(&self) -> u64 {
+    pub fn sampling_bits(&self) -> u64 {
         // Spreads the ids of the chosen requests over the whole range, too.
         u64::from_be_bytes(self.span_id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
@@ -126,8 +126,8 @@ fn caller_ids(headers: &HeaderMap) -> Option<(TraceId, SpanId)> {
 }
 
 impl TraceId {
-    pub fn new(chance: [u64; 2]) -> Self {
-        let id = u128::from(chance[0]) << 64 | u128::from(chance[1]);
+    pub fn new(random_bits: [u64; 2]) -> Self {
+        let id = u128::from(random_bits[0]) << 64 | u128::from(random_bits[1]);
         Self(id.max(1).to_be_bytes())
     }
 
@@ -143,8 +143,8 @@ impl TraceId {
 }
 
 impl SpanId {
-    pub fn new(chance: u64) -> Self {
-        Self(chance.max(1).to_be_bytes())
+    pub fn new(random_bits: u64) -> Self {
+        Self(random_bits.max(1).to_be_bytes())
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -291,7 +291,7 @@ mod tests {
             )
         };
 
-        let trace = Trace::of(&fields.iter().map(header).collect(), 1, [2, 3]);
+        let trace = Trace::from_headers(&fields.iter().map(header).collect(), 1, [2, 3]);
         assert_eq!(&*trace.span_id.text(), "0000000000000001");
 
         if trace.parent_id.is_none() {
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn ids_are_never_zero() {
-        let trace = Trace::of(&HeaderMap::new(), 0, [0, 0]);
+        let trace = Trace::from_headers(&HeaderMap::new(), 0, [0, 0]);
         assert_eq!(
             (&*trace.trace_id.text(), &*trace.span_id.text()),
             ("00000000000000000000000000000001", "0000000000000001")
@@ -404,12 +404,12 @@ mod tests {
     fn a_share_of_all_requests_is_chosen_by_their_spans() {
         let chosen = |share: f64| {
             move |span: &u64| {
-                let trace = Trace::of(
+                let trace = Trace::from_headers(
                     &HeaderMap::new(),
                     span.wrapping_mul(0x2545_f491_4f6c_dd1d),
                     [0, 0],
                 );
-                (trace.chance() as f64 / u64::MAX as f64) < share
+                (trace.sampling_bits() as f64 / u64::MAX as f64) < share
             }
         };
 

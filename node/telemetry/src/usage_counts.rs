@@ -243,7 +243,7 @@ fn key(client: Option<UsingClient<'_>>, route: Option<&RouteId>) -> (usize, usiz
 
 impl<'a> UsingClient<'a> {
     #[inline(always)]
-    pub fn of(identity: &'a Identity) -> Self {
+    pub fn from_identity(identity: &'a Identity) -> Self {
         Self {
             name: &identity.client.name,
             has_record: matches!(identity.credential, Credential::ApiKey(_)),

@@ -155,7 +155,7 @@ impl ServerCertificates {
     pub(super) fn covers(&self, sni: &str, host: &str) -> bool {
         let sni = sni.trim_end_matches('.').to_ascii_lowercase();
         if let Some(is_covered) = self
-            .of_objects(&sni)
+            .for_objects(&sni)
             .and_then(|by_host| by_host.covers(&sni, host))
         {
             return is_covered;
@@ -191,7 +191,7 @@ impl ServerCertificates {
             })
     }
 
-    fn of_objects(&self, name: &str) -> Option<&CertificatesByHost> {
+    fn for_objects(&self, name: &str) -> Option<&CertificatesByHost> {
         let by_host = self.by_host.as_ref()?;
         let is_own =
             self.exact.contains_key(name) || self.acme_names.iter().any(|own| **own == *name);
@@ -256,7 +256,7 @@ impl ResolvesServerCert for ServerCertificates {
         }
 
         if let Some(of_object) = self
-            .of_objects(name)
+            .for_objects(name)
             .and_then(|by_host| by_host.resolve(&hello))
         {
             return of_object;

@@ -146,11 +146,11 @@ mod tests {
             .clone()
     }
 
-    /// Whether an endpoint called `name` with the certificate `shown` is accepted if the `ca` file
+    /// Whether an endpoint called `name` with the certificate `presented` is accepted if the `ca` file
     /// has `listed`.
     fn is_accepted(
         listed: &CertificateDer<'static>,
-        shown: &CertificateDer<'static>,
+        presented: &CertificateDer<'static>,
         name: &str,
     ) -> bool {
         let mut roots = RootCertStore::empty();
@@ -161,7 +161,7 @@ mod tests {
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(TODAY));
         named
             .verify_server_cert(
-                shown,
+                presented,
                 &[],
                 &ServerName::try_from(name.to_owned()).expect("a name"),
                 &[],

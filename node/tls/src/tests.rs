@@ -130,7 +130,7 @@ fn listener(certificates: &[&str]) -> ListenerTls {
 
 /// What both sides know after a handshake.
 struct HandshakeResult {
-    shown: Option<CertificateDer<'static>>,
+    presented: Option<CertificateDer<'static>>,
     alpn: Option<Vec<u8>>,
     caller_proven: bool,
 }
@@ -155,7 +155,7 @@ async fn handshake(
     let (_, far) = accepted.get_ref();
 
     Ok(HandshakeResult {
-        shown: near
+        presented: near
             .peer_certificates()
             .and_then(|chain| chain.first())
             .map(|first| first.clone().into_owned()),
@@ -270,7 +270,7 @@ async fn a_caller_gets_the_certificate_of_the_name_it_sends() {
             .await
             .expect("a handshake");
         assert_eq!(
-            result.shown,
+            result.presented,
             Some(authority.certificate(expected)),
             "{name}"
         );
@@ -283,7 +283,10 @@ async fn a_caller_gets_the_certificate_of_the_name_it_sends() {
     )
     .await
     .expect("a handshake");
-    assert_eq!(result.shown, Some(authority.certificate("first.example")));
+    assert_eq!(
+        result.presented,
+        Some(authority.certificate("first.example"))
+    );
 }
 
 #[tokio::test]
@@ -309,7 +312,7 @@ async fn a_caller_gets_a_certificate_whose_signature_it_supports() {
             .await
             .expect("a handshake");
         assert_eq!(
-            result.shown,
+            result.presented,
             Some(authority.certificate(expected)),
             "{only}"
         );

@@ -36,7 +36,7 @@ pub struct TicketKeys {
     world: Arc<dyn World>,
     list: Mutex<KeyList>,
     /// Notified when this node has made a key.
-    pub made: Notify,
+    pub created: Notify,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ impl TicketKeys {
         Self {
             world,
             list: Mutex::default(),
-            made: Notify::new(),
+            created: Notify::new(),
         }
     }
 
@@ -165,7 +165,7 @@ impl TicketKeys {
                 },
                 now + KEY_LIFE,
             );
-            self.made.notify_one();
+            self.created.notify_one();
         }
 
         list.sealing(now)

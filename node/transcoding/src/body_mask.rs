@@ -31,7 +31,7 @@ pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
     };
 
     let masks: Vec<_> = body.parent_message().fields().filter(is_mask).collect();
-    match (Members::of(body), &*masks) {
+    match (Members::from_field(body), &*masks) {
         (Members::None, _) => None,
         (_, [mask]) => Some(mask.clone()),
         _ => None,
@@ -52,7 +52,7 @@ pub(super) fn append_mask(
         room: message_max,
     };
     let seed = PathSeed {
-        members: Members::of(body),
+        members: Members::from_field(body),
         found: &mut found,
     };
     seed.deserialize(&mut serde_json::Deserializer::from_slice(json))
@@ -81,10 +81,10 @@ enum Members {
 }
 
 impl Members {
-    fn of(field: &FieldDescriptor) -> Self {
+    fn from_field(field: &FieldDescriptor) -> Self {
         match field.kind() {
             Kind::Message(message) if !field.is_list() && !field.is_map() => {
-                match WellKnown::of(message.full_name()) {
+                match WellKnown::from_full_name(message.full_name()) {
                     None => Self::Fields(message),
                     Some(WellKnown::Struct | WellKnown::Value) => Self::Names,
                     Some(_) => Self::None,
@@ -154,7 +154,7 @@ impl<'de> Visitor<'de> for PathSeed<'_> {
                     .get_field_by_json_name(&name)
                     .or_else(|| message.get_field_by_name(&name))
                 {
-                    Some(field) => (field.name().to_string(), Members::of(&field)),
+                    Some(field) => (field.name().to_string(), Members::from_field(&field)),
                     None => {
                         object.next_value::<IgnoredAny>()?;
                         continue;

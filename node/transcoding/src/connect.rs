@@ -59,7 +59,7 @@ impl Codec {
 impl ConnectForm {
     /// Detects the form of a Connect call. Returns `None` for other requests, including JSON
     /// without `connect-protocol-version`.
-    pub fn of(method: &Method, headers: &HeaderMap, query: &str) -> Option<Self> {
+    pub fn new(method: &Method, headers: &HeaderMap, query: &str) -> Option<Self> {
         let has_version = headers.contains_key(&VERSION);
         if method == Method::GET {
             if !has_version && query.is_empty() {
@@ -226,7 +226,7 @@ impl ConnectCall {
     /// request body into gRPC, one by one.
     pub fn request_stream(&self, headers: &HeaderMap) -> Result<RequestStream, CallRefusal> {
         let coding = coding(headers.get(STREAM_CODING).map(HeaderValue::as_bytes))?;
-        Ok(RequestStream::of_envelopes(
+        Ok(RequestStream::from_envelopes(
             self.clone(),
             MessageReader::new(self.message_max).unpacking(Some(coding)),
         ))

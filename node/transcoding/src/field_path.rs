@@ -69,7 +69,7 @@ impl FieldPath {
     pub(super) fn is_single_value(&self) -> bool {
         let is_single = |message: &MessageDescriptor| {
             matches!(
-                WellKnown::of(message.full_name()),
+                WellKnown::from_full_name(message.full_name()),
                 Some(WellKnown::Wrapper | WellKnown::Text)
             )
         };
@@ -157,7 +157,7 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
 
     // Only messages that JSON has as one text or number have a value here.
     let begin = begin_message(field, to);
-    match WellKnown::of(message.full_name()) {
+    match WellKnown::from_full_name(message.full_name()) {
         Some(WellKnown::Wrapper) => {
             let wrapped = message
                 .get_field(1)
@@ -224,7 +224,7 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
 
         let has_keys = |message: &MessageDescriptor| {
             matches!(
-                WellKnown::of(message.full_name()),
+                WellKnown::from_full_name(message.full_name()),
                 Some(WellKnown::Struct | WellKnown::Value)
             )
         };

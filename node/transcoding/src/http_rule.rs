@@ -20,7 +20,7 @@ pub(super) struct HttpRule {
 impl HttpRule {
     /// The `google.api.http` rules of a gRPC method, or what is wrong with each; none if it has no
     /// such option.
-    pub(super) fn of(method: &MethodDescriptor) -> Vec<Result<Self, String>> {
+    pub(super) fn from_method(method: &MethodDescriptor) -> Vec<Result<Self, String>> {
         let Some(option) = method
             .parent_pool()
             .get_extension_by_name("google.api.http")

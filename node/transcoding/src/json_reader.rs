@@ -75,7 +75,7 @@ impl<'de> DeserializeSeed<'de> for MessageSeed<'_, '_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
         let Self { message, target } = self;
-        match WellKnown::of(message.full_name()) {
+        match WellKnown::from_full_name(message.full_name()) {
             None | Some(WellKnown::Empty) => {
                 source.deserialize_map(MessageSeed { message, target })
             }
@@ -601,7 +601,7 @@ impl AnyVisitor<'_, '_> {
         write_key(2, &Kind::Bytes, target.to);
 
         let begin = begin_length(target.to);
-        if WellKnown::of(message.full_name()).is_some() {
+        if WellKnown::from_full_name(message.full_name()).is_some() {
             source.deserialize_map(AnyValueVisitor {
                 message: &message,
                 target,

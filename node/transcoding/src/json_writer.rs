@@ -69,7 +69,7 @@ pub(super) fn write_field(
 ) -> Result<(), NotJson> {
     let mut writer = JsonWriter { options, depth: 0 };
     let fields = Fields::read(field.parent_message(), data, options.has_closed_enums)?;
-    match fields.of(field.number()) {
+    match fields.get(field.number()) {
         [] => writer.default(field, to),
         places => writer.field(field, &fields, places, to)?,
     }
@@ -161,7 +161,7 @@ impl<'d> Fields<'d> {
         Ok(fields)
     }
 
-    fn of(&self, number: u32) -> &[(u32, u32)] {
+    fn get(&self, number: u32) -> &[(u32, u32)] {
         let begin = self.places.partition_point(|(other, _)| *other < number);
         let end = self.places.partition_point(|(other, _)| *other <= number);
         &self.places[begin..end]
@@ -234,7 +234,7 @@ impl JsonWriter {
 
         self.check_length(to)?;
         self.depth += 1;
-        match WellKnown::of(message.full_name()) {
+        match WellKnown::from_full_name(message.full_name()) {
             None | Some(WellKnown::Empty) => self.object(message, data, None, to)?,
             Some(WellKnown::Any) => self.any(message.parent_pool(), data, to)?,
             Some(WellKnown::Struct) => self.structure(data, to)?,
@@ -243,7 +243,7 @@ impl JsonWriter {
             Some(WellKnown::Wrapper) => {
                 let value = message.get_field(1).ok_or(NotJson::Malformed)?;
                 let fields = Fields::read(message, data, self.options.has_closed_enums)?;
-                match fields.of(1).last() {
+                match fields.get(1).last() {
                     Some(place) => scalar(&value.kind(), fields.value(*place)?, to)?,
                     None => self.default(&value, to),
                 }
@@ -288,7 +288,7 @@ impl JsonWriter {
 
         if self.options.print_defaults {
             for field in message.fields() {
-                self.member(&field, &fields, fields.of(field.number()), to)?;
+                self.member(&field, &fields, fields.get(field.number()), to)?;
             }
         } else {
             for places in fields.places.chunk_by(|(a, _), (b, _)| a == b) {
@@ -410,7 +410,7 @@ impl JsonWriter {
         for place in places {
             let entry = Fields::read(entry, bytes(fields.value(*place)?)?, false)?;
             if self.options.has_closed_enums
-                && let Some(place) = entry.of(2).last()
+                && let Some(place) = entry.get(2).last()
                 && is_unknown_value(&value.kind(), entry.value(*place)?)
             {
                 continue;
@@ -418,7 +418,7 @@ impl JsonWriter {
 
             comma(b'{', to);
             let begin = to.len();
-            match entry.of(1).last() {
+            match entry.get(1).last() {
                 Some(place) => scalar(&key.kind(), entry.value(*place)?, to)?,
                 None => self.default(&key, to),
             }
@@ -431,7 +431,7 @@ impl JsonWriter {
 
             keys.push(begin..to.len());
             to.push(b':');
-            match (entry.of(2), value.kind()) {
+            match (entry.get(2), value.kind()) {
                 ([], Kind::Message(message)) => self.message(&message, &[], to)?,
                 ([], _) => self.default(&value, to),
                 (places, _) => self.field(&value, &entry, places, to)?,
@@ -481,7 +481,7 @@ impl JsonWriter {
 
         if let Some(message) = message.as_ref().filter(|message| {
             matches!(
-                WellKnown::of(message.full_name()),
+                WellKnown::from_full_name(message.full_name()),
                 None | Some(WellKnown::Empty)
             )
         }) {

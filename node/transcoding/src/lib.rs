@@ -151,7 +151,7 @@ impl Transcoder {
             .iter()
             .flat_map(|service| service.methods())
         {
-            let rules = HttpRule::of(&method)
+            let rules = HttpRule::from_method(&method)
                 .into_iter()
                 .map(|rule| Binding::new(&method, &rule?));
             for bound in rules.chain([Binding::implicit(&method)]) {
@@ -382,7 +382,7 @@ impl GrpcCall {
         query: &str,
         content_type: Option<&HeaderValue>,
     ) -> Result<RequestStream, CallRefusal> {
-        Ok(RequestStream::of_call(
+        Ok(RequestStream::for_call(
             self.clone(),
             self.url_fields(query)?,
             content_type,

@@ -228,7 +228,10 @@ struct Schemas {
 
 impl Schemas {
     fn reference(&mut self, message: &MessageDescriptor) -> Value {
-        match (WellKnown::of(message.full_name()), message.name()) {
+        match (
+            WellKnown::from_full_name(message.full_name()),
+            message.name(),
+        ) {
             (None | Some(WellKnown::Empty), _) => {
                 self.message(message);
                 reference(message.full_name())
@@ -365,11 +368,14 @@ impl Schemas {
             match field.kind() {
                 Kind::Message(inner)
                     if !matches!(
-                        WellKnown::of(inner.full_name()),
+                        WellKnown::from_full_name(inner.full_name()),
                         Some(WellKnown::Text | WellKnown::Wrapper)
                     ) =>
                 {
-                    if depth > 1 && !field.is_list() && WellKnown::of(inner.full_name()).is_none() {
+                    if depth > 1
+                        && !field.is_list()
+                        && WellKnown::from_full_name(inner.full_name()).is_none()
+                    {
                         self.parameters(&inner, &format!("{shown}."), depth - 1, is_elsewhere, to);
                     }
                 }

@@ -62,7 +62,7 @@ impl RequestStream {
         }
     }
 
-    pub(super) fn of_call(
+    pub(super) fn for_call(
         call: GrpcCall,
         fields: UrlFields,
         content_type: Option<&HeaderValue>,
@@ -95,7 +95,7 @@ impl RequestStream {
         })
     }
 
-    pub(super) fn of_envelopes(call: ConnectCall, messages: MessageReader) -> Self {
+    pub(super) fn from_envelopes(call: ConnectCall, messages: MessageReader) -> Self {
         Self::new(BodyForm::Connect { call, messages })
     }
 
@@ -219,7 +219,7 @@ impl RequestStream {
 }
 
 fn shape_of(message: &MessageDescriptor) -> ValueShape {
-    match WellKnown::of(message.full_name()) {
+    match WellKnown::from_full_name(message.full_name()) {
         None | Some(WellKnown::Empty | WellKnown::Struct | WellKnown::Any) => ValueShape::Object,
         Some(_) => ValueShape::Any,
     }

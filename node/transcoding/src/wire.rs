@@ -369,7 +369,7 @@ pub(super) enum WellKnown {
 }
 
 impl WellKnown {
-    pub(super) fn of(full_name: &str) -> Option<Self> {
+    pub(super) fn from_full_name(full_name: &str) -> Option<Self> {
         Some(match full_name.strip_prefix("google.protobuf.")? {
             "Any" => Self::Any,
             "Struct" => Self::Struct,

@@ -34,7 +34,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The largest tolerated difference between members' clocks, in seconds. A larger one puts counts
 /// into the wrong hours and days.
-pub(super) const CLOCKS_APART_MAX: u64 = 10 * MINUTE;
+pub(super) const CLOCK_SKEW_MAX: u64 = 10 * MINUTE;
 
 pub(super) struct Catalog {
     files: GreatestValues,
@@ -217,11 +217,11 @@ impl Usage {
                       }| {
                     catalog.files.take_changes(member.clone(), &changes);
                     let own_name = &usage.environment.node;
-                    if changes.now.abs_diff(asked) > CLOCKS_APART_MAX && recorder.has_files() {
+                    if changes.now.abs_diff(asked) > CLOCK_SKEW_MAX && recorder.has_files() {
                         for time in [asked, changes.now] {
                             catalog
                                 .history
-                                .add(Doubt::of_day(own_name, DoubtCause::Clock, time));
+                                .add(Doubt::for_day(own_name, DoubtCause::Clock, time));
                         }
                     }
 

@@ -54,7 +54,7 @@ pub enum DoubtCause {
 }
 
 impl Doubt {
-    pub(super) fn of_day(node: &str, cause: DoubtCause, time: u64) -> Self {
+    pub(super) fn for_day(node: &str, cause: DoubtCause, time: u64) -> Self {
         let from = Resolution::Day.file_at(time);
         Self {
             from,
@@ -258,7 +258,7 @@ mod tests {
     fn doubts_are_bounded_and_none_is_forgotten_for_that() {
         let mut history = History::default();
         for day in 0..2 * DOUBTS_MAX as u64 {
-            history.add(Doubt::of_day("a", DoubtCause::Off, day * DAY));
+            history.add(Doubt::for_day("a", DoubtCause::Off, day * DAY));
         }
 
         assert_eq!(history.doubts.len(), DOUBTS_MAX);

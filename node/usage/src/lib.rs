@@ -139,7 +139,8 @@ pub struct UsageStatus {
     /// no room for their client.
     pub counted_together: u64,
     /// Why usage counts cannot be written to the disk.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
 }
 
 impl Usage {

@@ -2,7 +2,7 @@
 //! and what the report lacks.
 
 use crate::{
-    catalog::{CLOCKS_APART_MAX, KnownFile},
+    catalog::{CLOCK_SKEW_MAX, KnownFile},
     history::{Doubt, DoubtCause},
     messages::{List, ListReply, ListedFile},
 };
@@ -93,10 +93,10 @@ pub(super) fn doubts(
                 .map(MissingUsage::Doubted),
         );
 
-        if list.now.abs_diff(now) > CLOCKS_APART_MAX {
+        if list.now.abs_diff(now) > CLOCK_SKEW_MAX {
             let days = [list.now, now]
                 .into_iter()
-                .map(|time| Doubt::of_day(node, DoubtCause::Clock, time))
+                .map(|time| Doubt::for_day(node, DoubtCause::Clock, time))
                 .filter(|day| day.overlaps(asked.from, asked.until));
             missing.extend(days.map(MissingUsage::Doubted));
         }
@@ -121,9 +121,7 @@ pub(super) fn doubts(
         begins: file.begins,
     }));
 
-    if let Some(early) = known
-        .iter()
-        .find(|file| file.begins > now + CLOCKS_APART_MAX)
+    if let Some(early) = known.iter().find(|file| file.begins > now + CLOCK_SKEW_MAX)
         && asked.until + asked.resolution().span() > now
     {
         missing.push(MissingUsage::Early {

@@ -55,7 +55,7 @@ pub(super) struct UsageStore {
     /// Calls of [`Self::maintain`] since the start, or since the usage files of an expired day were
     /// last removed.
     rounds: u64,
-    pub(super) trouble: Option<String>,
+    pub(super) last_error: Option<String>,
 }
 
 pub(super) struct StoredFile {
@@ -124,7 +124,7 @@ impl UsageStore {
             files: BTreeMap::new(),
             dropped_before: [0; 3],
             rounds: 0,
-            trouble: None,
+            last_error: None,
         }
     }
 
@@ -297,7 +297,7 @@ impl UsageStore {
         } else if let Some(memory) = &mut file.memory {
             memory.extend_from_slice(&bytes);
         } else if let Err(error) = self.append_on_disk(name, offset, &bytes) {
-            self.trouble = Some(error.to_string());
+            self.last_error = Some(error.to_string());
 
             // What cannot be read back is zeros, and so is found damaged.
             let before = self
@@ -324,7 +324,7 @@ impl UsageStore {
     fn replace_on_disk(&mut self, name: &FileName, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name)?;
         let written = cluster::replace_in_directory(&*self.disk, &path, bytes);
-        self.trouble = written.as_ref().err().map(ToString::to_string);
+        self.last_error = written.as_ref().err().map(ToString::to_string);
         written
     }
 
@@ -398,7 +398,7 @@ impl UsageStore {
             file.memory
                 .take_if(|bytes| self.replace_on_disk(&file.name, bytes).is_ok());
             self.files.insert(id, file);
-            if self.trouble.is_some() {
+            if self.last_error.is_some() {
                 break;
             }
         }

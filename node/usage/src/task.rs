@@ -158,7 +158,7 @@ impl Usage {
             state
                 .catalog
                 .history
-                .add(Doubt::of_day(&self.environment.node, DoubtCause::Off, now));
+                .add(Doubt::for_day(&self.environment.node, DoubtCause::Off, now));
         }
     }
 
@@ -221,9 +221,9 @@ impl Usage {
         }: &UsageState,
     ) {
         let mut status = lock(&self.status);
-        let trouble = store.unopened.as_ref().or(store.trouble.as_ref());
-        if let Some(why) = trouble
-            && status.trouble.is_none()
+        let error = store.unopened.as_ref().or(store.last_error.as_ref());
+        if let Some(why) = error
+            && status.last_error.is_none()
         {
             let used = if store.unopened.is_some() {
                 "read"
@@ -244,7 +244,7 @@ impl Usage {
             store.files.len(),
             store.files.values().map(StoredFile::size).sum(),
         );
-        (status.counted_together, status.trouble) = (recorder.counted_together, trouble.cloned());
+        (status.counted_together, status.last_error) = (recorder.counted_together, error.cloned());
     }
 
     async fn keep_offering(self: &Arc<Self>, recorded: &Notify) {

@@ -378,11 +378,11 @@ fn counts_that_the_disk_does_not_take_wait_in_memory_until_it_does() {
     }
 
     node.check("", TODAY + 9, &[("acme", 2)]);
-    assert!(node.store.trouble.is_some());
+    assert!(node.store.last_error.is_some());
 
     disk.remove(&in_the_way).expect("no file");
     node.store.maintain(ROOMY, TODAY + 10);
-    assert_eq!(node.store.trouble, None);
+    assert_eq!(node.store.last_error, None);
     CountingNode::new(Some(directory.path())).check("", TODAY + 20, &[("acme", 2)]);
 }
 

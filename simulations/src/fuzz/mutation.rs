@@ -59,7 +59,7 @@ pub(super) struct Mutator<'a> {
 
 impl Mutator<'_> {
     /// Returns the input after one, two, four or eight changes.
-    pub(super) fn of(&mut self, input: &[u8]) -> Vec<u8> {
+    pub(super) fn mutate(&mut self, input: &[u8]) -> Vec<u8> {
         let mut input = input.to_vec();
         let times = 1 << self.rng.between(0..=3);
         for _ in 0..times {

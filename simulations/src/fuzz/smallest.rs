@@ -4,7 +4,7 @@
 const TRIES: usize = 4_000;
 
 /// `breaks` returns the broken check, if any. Returns the smallest input found, with its message.
-pub(super) fn of(
+pub(super) fn shrink(
     mut input: Vec<u8>,
     mut why: String,
     mut breaks: impl FnMut(&[u8]) -> Option<String>,
@@ -81,7 +81,7 @@ mod tests {
 
         let input: Vec<u8> = (0..=255).collect();
         assert_eq!(
-            of(input, "it holds 256 bytes".to_owned(), breaks),
+            shrink(input, "it holds 256 bytes".to_owned(), breaks),
             ("it holds 2 bytes".to_owned(), vec![7, 9])
         );
     }
@@ -93,7 +93,7 @@ mod tests {
             _ => Some(format!("it panics at a.rs:1:1: {}", input.len())),
         };
 
-        let (why, input) = of(vec![1; 64], "it panics at a.rs:1:1: 64".to_owned(), breaks);
+        let (why, input) = shrink(vec![1; 64], "it panics at a.rs:1:1: 64".to_owned(), breaks);
         assert_eq!(
             (why.as_str(), input),
             ("it panics at a.rs:1:1: 4", vec![0; 4])

@@ -59,7 +59,7 @@ struct Handshakes {
 
 /// Returns a summary and the broken invariants.
 pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "acme");
+    let mut rng = SeededRng::named(seed, "acme");
     let plan = Arc::new(plan(&mut rng));
     let latencies = Latencies {
         near: (Duration::from_millis(1), Duration::from_millis(2)),

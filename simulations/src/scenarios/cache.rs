@@ -60,7 +60,7 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "cache");
+    let mut rng = SeededRng::named(seed, "cache");
     let mut plan = draw_nodes(&mut rng);
     let mut changes = draw_changes(&mut rng, &plan);
     plan.faults = [
@@ -89,7 +89,7 @@ pub(super) fn run(
         .map(|node| {
             call(
                 run.caller(node),
-                SeededRng::of(rng.draw(), "caller"),
+                SeededRng::named(rng.draw(), "caller"),
                 returning,
                 ends,
             )

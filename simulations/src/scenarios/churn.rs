@@ -30,11 +30,11 @@ pub(super) fn run(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
 }
 
 pub(super) fn run_years(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
-    run_plan(seed, Plan::of_years(seed), trace)
+    run_plan(seed, Plan::for_years(seed), trace)
 }
 
 pub(super) fn run_keys(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
-    run_plan(seed, Plan::of_keys(seed), trace)
+    run_plan(seed, Plan::for_keys(seed), trace)
 }
 
 fn run_plan(seed: u64, plan: Plan, trace: &Trace) -> (String, Vec<Violation>) {

@@ -119,7 +119,7 @@ pub(super) fn new_simulation(seed: u64, tick: Duration, latencies: Latencies) ->
         .min_message_latency(latencies.near.0)
         .max_message_latency(latencies.near.1)
         .tcp_capacity(1_024)
-        .rng_seed(SeededRng::of(seed, "network").draw())
+        .rng_seed(SeededRng::named(seed, "network").draw())
         .build()
 }
 
@@ -426,7 +426,10 @@ impl SimCluster {
                 environment: Arc::clone(&environment),
                 operator: (setup.operator)(number).into(),
                 drain_options,
-                clock: Arc::new(Mutex::new(SeededRng::of(seed, &format!("clock of {name}")))),
+                clock: Arc::new(Mutex::new(SeededRng::named(
+                    seed,
+                    &format!("clock of {name}"),
+                ))),
                 history: history.clone(),
                 restart_count: Arc::default(),
                 up: Arc::default(),
@@ -461,7 +464,7 @@ impl SimCluster {
             latencies,
             machines,
             active: ActiveFaults::default(),
-            power: SeededRng::of(seed, "power"),
+            power: SeededRng::named(seed, "power"),
             written,
             edits: 0,
             percent: 100,

@@ -103,7 +103,7 @@ struct PlaceFindings {
 
 /// Returns a summary and the broken invariants.
 pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "concurrent");
+    let mut rng = SeededRng::named(seed, "concurrent");
     let killed = rng.between(0..=4) as usize;
     let plan = Arc::new(plan(rng.between(3..=5) as usize, killed));
     let latencies = Latencies {
@@ -316,7 +316,7 @@ async fn call(
                 connections: Default::default(),
                 counts: Arc::clone(&counts),
             };
-            tokio::spawn(caller.run(number, SeededRng::of(rng.draw(), "caller")));
+            tokio::spawn(caller.run(number, SeededRng::named(rng.draw(), "caller")));
         }
     }
 

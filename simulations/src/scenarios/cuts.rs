@@ -88,8 +88,8 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "cuts");
-    let mut plan = draw::draw(&mut SeededRng::of(seed, "plan"));
+    let mut rng = SeededRng::named(seed, "cuts");
+    let mut plan = draw::draw(&mut SeededRng::named(seed, "plan"));
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
 

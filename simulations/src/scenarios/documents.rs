@@ -66,7 +66,7 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "documents");
+    let mut rng = SeededRng::named(seed, "documents");
     let mut plan = draw_nodes(&mut rng);
     let cut = draw_cut(&mut rng, &plan);
     let changes = draw_changes(&mut rng, &plan, cut.begins);

@@ -302,7 +302,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, nodes, regions)
         });
 
-        let mut rng = SeededRng::of(self.seed, "caller");
+        let mut rng = SeededRng::named(self.seed, "caller");
         let mut wrong = 0;
         let mut next = Duration::ZERO;
         while cluster.now < seconds(300.0) {
@@ -728,7 +728,7 @@ impl MeasurementTable<'_> {
         cluster.update_visibility();
         cluster.run(seconds(55.0), &load);
 
-        let mut rng = SeededRng::of(self.seed, "caller");
+        let mut rng = SeededRng::named(self.seed, "caller");
         let mut admitted = [0_u32; 2];
         while cluster.now < seconds(115.0) {
             cluster.skip_to(cluster.now + seconds(rng.pause() / 20.0));

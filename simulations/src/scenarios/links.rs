@@ -113,7 +113,7 @@ struct LinkRun {
 
 fn run(seed: u64, until: Duration) -> LinkRun {
     let trace = Trace::default();
-    let mut rng = SeededRng::of(seed, "links");
+    let mut rng = SeededRng::named(seed, "links");
     let mut builder = turmoil::Builder::new();
     builder
         .epoch(std::time::SystemTime::UNIX_EPOCH + shim::EPOCH)

@@ -202,7 +202,7 @@ impl GossipCluster {
                 trace.clone(),
             )),
             net: GossipNetwork::new(seed, options),
-            rng: SeededRng::of(seed, "membership"),
+            rng: SeededRng::named(seed, "membership"),
             slots: (0..size.nodes + u16::from(size.regions))
                 .map(slot)
                 .collect(),
@@ -673,7 +673,7 @@ impl GossipCluster {
                 continue;
             };
             let view = process.gossip.view();
-            let matrix = VisibilityMatrix::of(&view);
+            let matrix = VisibilityMatrix::from_view(&view);
             if !matrix.agrees() || matrix.rows.values().any(Option::is_none) {
                 unsound.push(Arc::clone(&slot.sender.node));
             }

@@ -114,7 +114,7 @@ fn play(
         let connecting = keep_connecting(for_street.clone(), seed, Place::Street);
         let calling = caller::keep_calling(
             for_street.clone(),
-            SeededRng::of(seed, "street"),
+            SeededRng::named(seed, "street"),
             Place::Street,
             habits.clone(),
         );
@@ -170,7 +170,7 @@ fn play(
 
     let callers = caller::keep_calling(
         ledger.clone(),
-        SeededRng::of(seed, "office"),
+        SeededRng::named(seed, "office"),
         Place::Office,
         plan.habits.clone(),
     );

@@ -117,7 +117,7 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>, String) {
-    let mut rng = SeededRng::of(seed, "overload");
+    let mut rng = SeededRng::named(seed, "overload");
     let (usual_nodes, fault) = CASES[(seed.wrapping_sub(1) % CASES.len() as u64) as usize];
     let plan = draw(nodes.unwrap_or(usual_nodes), fault, &mut rng);
     let cluster = &plan.cluster;
@@ -187,7 +187,7 @@ pub(super) fn run(
     };
 
     sim.client("callers", async move {
-        callers.ask(SeededRng::of(seed, "callers")).await;
+        callers.ask(SeededRng::named(seed, "callers")).await;
 
         // Connections that callers leave open need this host's runtime until they end.
         sleep(2 * PATIENCE).await;
@@ -230,7 +230,7 @@ pub(super) fn run(
         );
     }
 
-    let figures = SpikeFigures::of(&lock(&asked), &times, times.ends - JUDGED);
+    let figures = SpikeFigures::new(&lock(&asked), &times, times.ends - JUDGED);
     let violations = if fault.is_some() {
         figures.violations_with_fault(SERVICE)
     } else {

@@ -81,7 +81,7 @@ impl Findings {
 
 /// Returns a summary and the broken invariants.
 pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "queue");
+    let mut rng = SeededRng::named(seed, "queue");
     let plan = Arc::new(plan(&mut rng));
     let latencies = Latencies {
         near: (Duration::from_millis(1), Duration::from_millis(2)),
@@ -125,7 +125,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             tokio::spawn(call(
                 caller,
                 nodes[caller as usize % NODES.len()],
-                SeededRng::of(rng.draw(), "caller"),
+                SeededRng::named(rng.draw(), "caller"),
                 of_callers.clone(),
             ));
         }

@@ -77,7 +77,7 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "quotas");
+    let mut rng = SeededRng::named(seed, "quotas");
     let (mut plan, last_starts) = draw(&mut rng);
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);

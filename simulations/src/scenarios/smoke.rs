@@ -62,8 +62,8 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "smoke");
-    let mut faults = LinkFaults::draw(&mut SeededRng::of(seed, "faults"), FAULTS_BEGIN_WITHIN);
+    let mut rng = SeededRng::named(seed, "smoke");
+    let mut faults = LinkFaults::draw(&mut SeededRng::named(seed, "faults"), FAULTS_BEGIN_WITHIN);
     trace.planned(faults.len());
     faults.remove_indexes(without);
     let callers = u32::try_from(rng.between(3..=6)).expect("the range fits");

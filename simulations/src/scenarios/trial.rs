@@ -132,7 +132,7 @@ impl TrialOptions {
     ) -> Result<Self, String> {
         let mut sim_config = match file {
             Some(file) => SimConfig::read(file, environment)?,
-            None => SimConfig::of(&example(scene))?,
+            None => SimConfig::from_text(&example(scene))?,
         };
 
         let lacks = match scene.name {
@@ -281,7 +281,7 @@ pub(super) fn run(
         demand: Vec::new(),
         extra_clients: Vec::new(),
         spike: None,
-        rng: SeededRng::of(seed, "script"),
+        rng: SeededRng::named(seed, "script"),
     };
     (scene.write)(&mut script);
 
@@ -315,7 +315,7 @@ pub(super) fn run(
         .simulation_duration(2 * patience)
         .tick_duration(if plan.is_long { LONG_TICK } else { TICK })
         .tcp_capacity(4_096)
-        .rng_seed(SeededRng::of(seed, "trial").draw());
+        .rng_seed(SeededRng::named(seed, "trial").draw());
 
     if script.spike.is_some() {
         // The way from callers to nodes counts towards being in time.
@@ -400,7 +400,7 @@ pub(super) fn run(
                         .map(|node| nodes[node].clone())
                         .collect(),
                     rate: what.rate / plan.regions() as f64 / f64::from(CALLERS),
-                    rng: SeededRng::of(seed, &format!("caller {region}/{flow}/{number}")),
+                    rng: SeededRng::named(seed, &format!("caller {region}/{flow}/{number}")),
                     asked: Arc::clone(&asked),
                     trace: trace.clone(),
                 }
@@ -459,7 +459,7 @@ pub(super) fn run(
         }
 
         for callers in spike_callers {
-            let rng = SeededRng::of(seed, &format!("callers of service {}", callers.service));
+            let rng = SeededRng::named(seed, &format!("callers of service {}", callers.service));
             tokio::spawn(callers.ask(rng));
         }
 
@@ -487,7 +487,7 @@ pub(super) fn run(
                     listeners,
                     from,
                     to,
-                    rng: SeededRng::of(seed, "stranger"),
+                    rng: SeededRng::named(seed, "stranger"),
                     trace: trace.clone(),
                 };
 
@@ -503,7 +503,7 @@ pub(super) fn run(
                     flows: Arc::clone(&flows),
                     from,
                     to,
-                    rng: SeededRng::of(seed, "inventor"),
+                    rng: SeededRng::named(seed, "inventor"),
                 };
                 sim.client("inventor", async move {
                     new_key_client.ask().await;

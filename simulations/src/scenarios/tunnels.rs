@@ -126,7 +126,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         }
     };
 
-    let periods = PERIODS.map(|period| Measured::of(period, &open, &counts.arrivals.borrow()));
+    let periods = PERIODS.map(|period| Measured::new(period, &open, &counts.arrivals.borrow()));
     let mut violations: Vec<_> = periods.iter().flat_map(Measured::violations).collect();
     let broken = (counts.broken.get() > 0).then(|| format!("{} are cut", counts.broken.get()));
     if let Some(evidence) = ended.err().map(|error| error.to_string()).or(broken) {
@@ -138,7 +138,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
 }
 
 impl Measured {
-    fn of(
+    fn new(
         (name, period, is_split): (&'static str, Range<Duration>, bool),
         open: &[(Duration, usize)],
         arrivals: &[Duration],
@@ -230,7 +230,7 @@ fn plan(seed: u64) -> ClusterPlan {
 async fn call(seed: u64, counts: Rc<Counts>) -> turmoil::Result {
     sleep(BEGINS).await;
     for number in 0..3 * OPEN_MAX {
-        let rng = SeededRng::of(seed, &format!("holder {number}"));
+        let rng = SeededRng::named(seed, &format!("holder {number}"));
         spawn_local(keep_holding(
             NODES[number % NODES.len()],
             rng,
@@ -238,7 +238,7 @@ async fn call(seed: u64, counts: Rc<Counts>) -> turmoil::Result {
         ));
     }
 
-    let mut rng = SeededRng::of(seed, "new connections");
+    let mut rng = SeededRng::named(seed, "new connections");
     let mut next = shim::elapsed();
     while next < ENDS {
         sleep(next.saturating_sub(shim::elapsed())).await;

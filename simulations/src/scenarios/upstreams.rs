@@ -86,8 +86,8 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "upstreams");
-    let mut plan = UpstreamsPlan::draw(&mut SeededRng::of(seed, "plan"));
+    let mut rng = SeededRng::named(seed, "upstreams");
+    let mut plan = UpstreamsPlan::draw(&mut SeededRng::named(seed, "plan"));
     trace.planned(plan.faults().len());
     plan.remove_indexes(without);
     let callers = u32::try_from(rng.between(2..=4)).expect("the range fits");

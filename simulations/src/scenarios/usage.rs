@@ -21,7 +21,7 @@ const NEWCOMER: usize = NODES.len() - 1;
 
 /// Returns a summary and the broken invariants.
 pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "usage");
+    let mut rng = SeededRng::named(seed, "usage");
     let mut run = UsageRun::new(seed, &mut rng, trace, history);
     let played = play(&mut run, &mut rng, seed);
     let ledger = run.ledger.lock();

@@ -62,7 +62,7 @@ const SECTOR: usize = 512;
 pub(crate) struct DiskFiles {
     by_path: BTreeMap<PathBuf, StoredFile>,
     /// Number of files created so far, which is the identity of the last one.
-    made: u64,
+    created: u64,
 }
 
 #[derive(Clone)]
@@ -230,12 +230,12 @@ impl DiskFiles {
     }
 
     fn put(&mut self, path: &Path, content: &[u8]) {
-        self.made += 1;
+        self.created += 1;
         let file = StoredFile {
             content: content.to_vec(),
             unsynced: None,
             modified: shim::wall(),
-            identity: self.made,
+            identity: self.created,
             open: false,
         };
         self.by_path.insert(path.to_owned(), file);
@@ -567,7 +567,7 @@ mod tests {
             .expect("writing to the simulated disk cannot fail");
 
         let after = |seed| {
-            let files = disk.surviving_files(Some(&mut SeededRng::of(seed, "power")));
+            let files = disk.surviving_files(Some(&mut SeededRng::named(seed, "power")));
             files
                 .by_path
                 .get(path)

@@ -48,7 +48,7 @@ impl NodeRunner {
     /// Finds the node in memory by an address at which it listens, because a test may have wrapped
     /// its world in another.
     pub(super) fn find_host(&mut self, address: SocketAddr) {
-        self.host = Network::of_test().map(|network| {
+        self.host = Network::for_test().map(|network| {
             network
                 .host_at(address)
                 .expect("a node on a paused clock listens in memory")

@@ -21,7 +21,7 @@ pub(super) trait Close: Send + Sync + 'static {
 }
 
 impl Host {
-    pub(super) fn of_node() -> Arc<Self> {
+    pub(super) fn for_node() -> Arc<Self> {
         Arc::new(Self {
             is_node: true,
             ..Self::default()

@@ -65,7 +65,7 @@ struct Backlog {
 
 impl Network {
     /// Returns `None` if the current test runs on real sockets.
-    pub(crate) fn of_test() -> Option<Self> {
+    pub(crate) fn for_test() -> Option<Self> {
         NETWORK.with(Clone::clone)
     }
 

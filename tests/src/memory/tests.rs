@@ -66,13 +66,13 @@ async fn check_ends_of_connections() {
 
 #[tokio::test]
 async fn connections_of_the_kernel_end_as_expected() {
-    assert!(Network::of_test().is_none());
+    assert!(Network::for_test().is_none());
     check_ends_of_connections().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn connections_in_memory_end_like_those_of_the_kernel() {
-    assert!(Network::of_test().is_some());
+    assert!(Network::for_test().is_some());
     check_ends_of_connections().await;
 }
 
@@ -110,7 +110,7 @@ async fn a_killed_node_loses_its_port_its_connections_and_its_locks() {
         .await
         .unwrap();
 
-    Network::of_test()
+    Network::for_test()
         .unwrap()
         .host_at(listener.address())
         .unwrap()

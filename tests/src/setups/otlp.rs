@@ -10,7 +10,7 @@ pub fn traces_to(endpoint: &str, keys: &str) -> String {
     )
 }
 
-pub fn of<'a>(spans: &'a [Value], from: &str, name: &str) -> Vec<&'a Value> {
+pub fn spans_named<'a>(spans: &'a [Value], from: &str, name: &str) -> Vec<&'a Value> {
     spans
         .iter()
         .filter(|span| span["from"] == from && span["name"] == name)

@@ -37,7 +37,7 @@ impl Stored {
             Origin::saying("200 OK", "25794").await,
         ];
 
-        let mut data = ReleasedData::of_format(4)
+        let mut data = ReleasedData::for_format(4)
             .with_stand_in(BILLING_PORT, billing.address)
             .with_stand_in(ISSUER_PORT, issuer.address);
         for (port, endpoint) in ENDPOINT_PORTS.into_iter().zip(&endpoints) {

@@ -30,7 +30,7 @@ impl Stored {
             Origin::saying("200 OK", "25833").await,
             Origin::saying("200 OK", "25834").await,
         ];
-        let mut data = ReleasedData::of_format(5).with_stand_in(ISSUER_PORT, issuer.address);
+        let mut data = ReleasedData::for_format(5).with_stand_in(ISSUER_PORT, issuer.address);
         for (port, endpoint) in ENDPOINT_PORTS.into_iter().zip(&endpoints) {
             data = data.with_stand_in(port, endpoint.address);
         }

@@ -59,7 +59,7 @@ async fn a_lone_node_without_a_state_dir_creates_nothing_that_it_would_lose() {
     let text = format!("{KEYS}{}", in_front_of(&origin.url(), ""));
     let read = read_with(&text, &[(config::STATE_DIR_VARIABLE, "")]).expect("it is good");
     let running = node::start(shoal_tests::world(), read).await;
-    let lone = Lone(Gateway::of(running.expect("it starts")), origin);
+    let lone = Lone(Gateway::from_node(running.expect("it starts")), origin);
 
     for (line, order) in [
         ("POST /apikeys", json!({ "client": "acme" })),

@@ -22,7 +22,7 @@ const TENANTS: [&str; 2] = [
 
 /// A stand-in for Entra ID's issuer `organizations`, and a provider for the first tenant.
 async fn entra(keys: &str) -> (ScriptedIssuer, String) {
-    let issuer = ScriptedIssuer::start(of_tenant(TENANTS[0], TENANTS[0])).await;
+    let issuer = ScriptedIssuer::start(for_tenant(TENANTS[0], TENANTS[0])).await;
     issuer.script().name = "https://login.microsoftonline.com/{tenantid}/v2.0".into();
 
     let keys = format!(
@@ -38,7 +38,7 @@ async fn entra(keys: &str) -> (ScriptedIssuer, String) {
     (issuer, text)
 }
 
-fn of_tenant(tenant: &str, in_issuer: &str) -> Value {
+fn for_tenant(tenant: &str, in_issuer: &str) -> Value {
     json!({ "tid": tenant, "iss": format!("https://login.microsoftonline.com/{in_issuer}/v2.0") })
 }
 
@@ -51,7 +51,7 @@ async fn only_users_of_the_listed_tenants_sign_in_and_stay_signed_in() {
         ["ann", "other"].map(|name| Visitor::new(name, gateway.main(), &authority));
     assert_eq!(issuer.sign_in(&mut ann, "/").await.status, 200);
 
-    issuer.script().claims = of_tenant(TENANTS[1], TENANTS[1]);
+    issuer.script().claims = for_tenant(TENANTS[1], TENANTS[1]);
     let refused = issuer.sign_in(&mut other, "/").await;
     assert!(
         refused.status == 403
@@ -62,7 +62,7 @@ async fn only_users_of_the_listed_tenants_sign_in_and_stay_signed_in() {
         refused.text()
     );
 
-    issuer.script().claims = of_tenant(TENANTS[0], TENANTS[1]);
+    issuer.script().claims = for_tenant(TENANTS[0], TENANTS[1]);
     assert_eq!(issuer.sign_in(&mut other, "/").await.status, 503);
 
     gateway
@@ -185,7 +185,7 @@ async fn the_token_of_a_workload_identity_is_read_for_each_request() {
     )
     .expect("it is valid");
 
-    let gateway = Gateway::of(
+    let gateway = Gateway::from_node(
         node::start(Arc::new(RealWorld::new()), config)
             .await
             .expect("a node"),

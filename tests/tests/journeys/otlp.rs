@@ -59,7 +59,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
         let gateway = loaded
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems));
-        let gateway = Gateway::of(
+        let gateway = Gateway::from_node(
             node::start(shoal_tests::world(), gateway)
                 .await
                 .expect("a node"),

@@ -43,7 +43,7 @@ fn parts(authority: &Authority) -> (PathBuf, Vec<(&'static str, String)>) {
 #[tokio::test]
 async fn a_reload_that_panics_is_refused_and_the_old_revision_serves_on() {
     let (authority, world) = (Authority::new(), HangingWorld::new());
-    let gateway = Gateway::of(
+    let gateway = Gateway::from_node(
         node::start(Arc::new(world.clone()), read(FIRST).expect("it is good"))
             .await
             .expect("it starts"),

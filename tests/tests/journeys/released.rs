@@ -64,7 +64,7 @@ async fn check_quotas_and_audit(data: &ReleasedData, node: &Gateway, entries: us
 
 #[tokio::test(start_paused = true)]
 async fn a_state_directory_of_format_1_opens_whole() {
-    let data = ReleasedData::of_format(1);
+    let data = ReleasedData::for_format(1);
     let node = data.start_at(FORMAT_1_DAY).await;
     check_format_1(&data, &node).await;
     check_quotas_and_audit(&data, &node, 17).await;
@@ -72,7 +72,7 @@ async fn a_state_directory_of_format_1_opens_whole() {
 
 #[tokio::test(start_paused = true)]
 async fn a_state_directory_of_format_2_opens_whole() {
-    let data = ReleasedData::of_format(2);
+    let data = ReleasedData::for_format(2);
     let node = data.start_at(FORMAT_2_DAY).await;
     check_format_2(&data, &node).await;
     check_quotas_and_audit(&data, &node, 34).await;

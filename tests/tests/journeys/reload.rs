@@ -461,7 +461,7 @@ impl Watched {
         let gateway = loaded
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems));
-        let gateway = Gateway::of(node::start(world, gateway).await.expect("a node"));
+        let gateway = Gateway::from_node(node::start(world, gateway).await.expect("a node"));
 
         let (ask, asked) = mpsc::channel(1);
         let told = Arc::new(std::sync::Mutex::new(Vec::new()));

@@ -266,7 +266,7 @@ async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_ou
         )
         .expect("it is sound");
 
-        let gateway = Gateway::of(
+        let gateway = Gateway::from_node(
             node::start(shoal_tests::world(), config)
                 .await
                 .expect("a node"),
@@ -528,7 +528,7 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
         ..StartOptions::default()
     };
 
-    let gateway = Gateway::of(
+    let gateway = Gateway::from_node(
         start_with_options(shoal_tests::world(), gateway, options)
             .await
             .expect("it starts"),

@@ -100,7 +100,7 @@ fn slice(service: &str, name: &str, port: u16, pods: &[i16]) -> Value {
 async fn start(cluster: &KubernetesCluster, token: &Path, service: &str) -> Gateway {
     let gateway = gateway::read(&text(cluster, token, service))
         .unwrap_or_else(|problems| panic!("{problems}"));
-    Gateway::of(
+    Gateway::from_node(
         node::start(pod_network(), gateway)
             .await
             .unwrap_or_else(|error| panic!("{error}")),

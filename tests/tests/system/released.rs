@@ -13,8 +13,8 @@ use shoal_tests::{
 
 #[tokio::test]
 async fn backups_of_formats_1_and_2_are_restored() {
-    let first = ReleasedData::of_format(1);
-    let second = ReleasedData::of_format(2);
+    let first = ReleasedData::for_format(1);
+    let second = ReleasedData::for_format(2);
     let (one, two) = tokio::join!(first.start_restored(), second.start_restored());
     check_format_1(&first, &one).await;
     check_format_2(&second, &two).await;

@@ -55,7 +55,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    fn of(nodes: &[ProcessNode]) -> Arc<Self> {
+    fn from_nodes(nodes: &[ProcessNode]) -> Arc<Self> {
         let nodes = nodes
             .iter()
             .map(|node| (node.main(), AtomicBool::new(true)));
@@ -205,7 +205,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
 
     until_counted(&nodes, used).await;
 
-    let balancer = Balancer::of(&nodes);
+    let balancer = Balancer::from_nodes(&nodes);
     let looking = tokio::spawn(balancer.clone().look());
     let insisting = tokio::spawn(balancer.clone().insist(key.clone()));
     let sending: Vec<_> = (0..3)

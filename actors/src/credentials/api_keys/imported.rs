@@ -216,24 +216,24 @@ impl ApiKeyRegistry {
             .is_some()
     }
 
-    /// Verifies the text `shown` and returns the imported API key that it matches, even an expired
+    /// Verifies the text `presented` and returns the imported API key that it matches, even an expired
     /// or revoked one.
     #[inline(never)]
-    pub(super) fn prove_imported(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
+    pub(super) fn prove_imported(&self, presented: &[u8], now: u64) -> Option<Arc<ApiKey>> {
         if !self.has_imported.load(Relaxed) {
             return None;
         }
 
         // Very short and very long keys have no short hash, and are verified each time.
-        let short = self.short.get().and_then(|short| short.hash_of(shown));
+        let short = self.short.get().and_then(|short| short.hash_of(presented));
         let short = short.map(|hash| hash.wrapping_add(self.imports_version.load(SeqCst)));
-        if let Some(key) = short.and_then(|short| self.recognise_imported(shown, short)) {
+        if let Some(key) = short.and_then(|short| self.recognise_imported(presented, short)) {
             return Some(key);
         }
 
         // Kong's users store a key with `Bearer` in front, so that callers can send it in
         // `Authorization`. Both spellings are one key, so withdrawing either refuses it.
-        let spellings = [sha256(shown), sha256(&[b"Bearer ", shown].concat())];
+        let spellings = [sha256(presented), sha256(&[b"Bearer ", presented].concat())];
         let lookup_keys = self.lookup_keys.load();
         let searched = lookup_keys.searched().iter();
         let hashes: SmallVec<_, 2> = searched
@@ -247,17 +247,17 @@ impl ApiKeyRegistry {
             if let Some(pepper) = self.peppers.load().first() {
                 self.shortcuts
                     .get_or_init(|| KeyShortcuts::new(&pepper.key))
-                    .add(shown, shard_and_tag(key.id.bytes()));
+                    .add(presented, shard_and_tag(key.id.bytes()));
             }
         }
 
         found.into_iter().next()
     }
 
-    /// Returns the imported API key whose text is `shown`, if it was verified before and has not
+    /// Returns the imported API key whose text is `presented`, if it was verified before and has not
     /// changed since. `short` is the text's fast hash.
-    fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
-        let (shard, tag) = self.shortcuts.get()?.find(shown)?;
+    fn recognise_imported(&self, presented: &[u8], short: u64) -> Option<Arc<ApiKey>> {
+        let (shard, tag) = self.shortcuts.get()?.find(presented)?;
         let shard = self.shards.get()?.load(shard)?;
         shard
             .iter()

@@ -74,7 +74,7 @@ impl LookupKeys {
 }
 
 pub fn lookup_key_record_id(id: KeyId) -> RecordId {
-    RecordId::of(RecordKind::LOOKUP_KEY, &id.to_bytes())
+    RecordId::from_name(RecordKind::LOOKUP_KEY, &id.to_bytes())
 }
 
 impl ApiKeyRegistry {

@@ -66,7 +66,7 @@ impl KeySet {
         // Unused keys are bounded, too.
         for (index, entry) in entries.iter().take(2 * KEYS_MAX).enumerate() {
             match if index < KEYS_MAX {
-                VerifyingKey::of_jwk(entry)
+                VerifyingKey::from_jwk(entry)
             } else {
                 Err(KeyFault::TooMany(KEYS_MAX))
             } {
@@ -141,7 +141,7 @@ impl KeySet {
             .or_else(|_| DecodingKey::from_ed_pem(pem));
         let key = key.map_err(|_| NOT_PEM)?;
         Ok(match key_material::check_der(&key) {
-            Ok(()) => Self::of_one(key),
+            Ok(()) => Self::from_one(key),
             Err(why) => Self {
                 keys: Vec::new(),
                 unused: vec![UnusedKey { id: None, why }],
@@ -172,11 +172,11 @@ impl KeySet {
 
     fn from_secret_bytes(secret: &[u8]) -> Result<Self, &'static str> {
         DecodingKey::from_secret(secret)
-            .map(Self::of_one)
+            .map(Self::from_one)
             .map_err(|_| "the secret is empty")
     }
 
-    fn of_one(key: DecodingKey) -> Self {
+    fn from_one(key: DecodingKey) -> Self {
         Self {
             keys: vec![VerifyingKey {
                 id: None,
@@ -233,7 +233,7 @@ impl KeySet {
 }
 
 impl VerifyingKey {
-    fn of_jwk(entry: &Value) -> Result<Self, KeyFault> {
+    fn from_jwk(entry: &Value) -> Result<Self, KeyFault> {
         let text = |name: &str| entry[name].as_str();
         if let Some(purpose) = text("use").filter(|purpose| !purpose.eq_ignore_ascii_case("sig")) {
             return Err(KeyFault::other("use", purpose));

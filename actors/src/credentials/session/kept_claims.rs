@@ -52,7 +52,7 @@ pub enum ClaimPart {
 }
 
 impl KeptClaims {
-    pub(super) fn of(
+    pub(super) fn new(
         mut claims: Map<String, Value>,
         mut origins: Option<ClaimOrigins>,
         wanted: &[ClaimUse<'_>],
@@ -100,7 +100,7 @@ impl KeptClaims {
             ClaimPart::UserInfo(claims) => (claims, self.origins.as_ref().map(|it| &it.id_token)),
         };
 
-        let mut new = Self::of(fresh, None, wanted);
+        let mut new = Self::new(fresh, None, wanted);
         let is_fresh = |it: &ClaimUse<'_>| new.claims.keys().any(|name| is_about(it, name));
         let known = sorted(wanted.iter().filter_map(|it| {
             if is_fresh(it) {

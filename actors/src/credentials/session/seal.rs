@@ -80,12 +80,12 @@ impl<'a> SessionSeal<'a> {
             .is_some()
     }
 
-    /// Derives a login secret of 43 characters from the random bits in `chance` and a secret of the
-    /// cluster, so that it cannot be predicted outside the cluster even if `chance` is known.
-    pub fn secret(&self, chance: [u64; 2]) -> Option<String> {
+    /// Derives a login secret of 43 characters from the random bits in `random_bits` and a secret of the
+    /// cluster, so that it cannot be predicted outside the cluster even if `random_bits` is known.
+    pub fn secret(&self, random_bits: [u64; 2]) -> Option<String> {
         let bits = self.keys.derive(
             self.keys.active_pepper()?,
-            format!("login secret {chance:?}").as_bytes(),
+            format!("login secret {random_bits:?}").as_bytes(),
         )?;
         Some(BASE64URL.encode(bits))
     }

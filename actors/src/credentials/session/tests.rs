@@ -139,7 +139,7 @@ fn a_long_list_within_an_object_is_as_short_as_one_at_the_top() {
         value: Some(value),
     };
 
-    let kept = KeptClaims::of(
+    let kept = KeptClaims::new(
         members(claims),
         None,
         &[role("access.shop.roles", "role-7"), role("named", "role-8")],

@@ -42,7 +42,8 @@ const VERIFIES_FOR: Duration = DAY.saturating_mul(45);
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SigningKeyContent {
     /// When the key was generated, in milliseconds since 1970.
-    pub(crate) made: u64,
+    #[serde(rename = "made")]
+    pub(crate) created_at: u64,
     /// Modulus and exponent of the public RSA key, as in a key set.
     n: Arc<str>,
     e: Arc<str>,
@@ -85,7 +86,7 @@ impl SigningKeyContent {
         let (pepper, sealed) = seal(private.as_ref())?;
         let public = pair.public_key();
         Some(Self {
-            made: unix_millis(wall),
+            created_at: unix_millis(wall),
             n: BASE64URL
                 .encode(public.modulus().big_endian_without_leading_zero())
                 .into(),
@@ -109,7 +110,7 @@ impl SigningKey {
     }
 
     fn age(&self, wall: SystemTime) -> Duration {
-        Duration::from_millis(unix_millis(wall).saturating_sub(self.content.made))
+        Duration::from_millis(unix_millis(wall).saturating_sub(self.content.created_at))
     }
 
     pub(crate) fn verifies(&self, wall: SystemTime) -> bool {

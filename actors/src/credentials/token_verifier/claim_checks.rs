@@ -23,7 +23,7 @@ pub(super) struct TokenLifetime {
 }
 
 impl TokenLifetime {
-    pub(super) fn of(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
+    pub(super) fn new(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
         let expires = seconds(claims, "exp")?
             .or(is_exp_optional.then_some(u64::MAX))
             .ok_or(TokenRefusal::Missing("exp"))?;
@@ -74,7 +74,7 @@ pub(super) fn check_claims(
     key: &VerifyingKey,
     claims: &Claims,
 ) -> Result<TokenLifetime, TokenRefusal> {
-    let lifetime = TokenLifetime::of(claims, policy.is_exp_optional)?;
+    let lifetime = TokenLifetime::new(claims, policy.is_exp_optional)?;
     check_issuer(policy, Some(key), claims)?;
     check_audience(policy, claims)?;
     Ok(lifetime)
@@ -107,7 +107,7 @@ pub(super) fn check_issuer(
         TokenIssuer::Exact(issuer) => {
             let named = text(claims, "iss")?;
             if *named != **issuer {
-                return Err(TokenRefusal::Issuer(shown(named)));
+                return Err(TokenRefusal::Issuer(presented(named)));
             }
         }
         TokenIssuer::Entra(entra) => check_entra(entra, key, claims)?,
@@ -128,20 +128,20 @@ fn check_entra(
     let v1 = format!("https://{}/{tenant}/", policy.cloud.v1_issuer());
     let v2 = format!("https://{}/{tenant}/v2.0", policy.cloud.authority());
     if issuer != v1 && issuer != v2 {
-        return Err(TokenRefusal::Issuer(shown(issuer)));
+        return Err(TokenRefusal::Issuer(presented(issuer)));
     }
 
     // Keys of one cloud or of personal accounts must not sign for others.
     if let Some(only) = key.and_then(|key| key.issuer.as_ref())
         && only.replace("{tenantid}", &tenant) != v2
     {
-        return Err(TokenRefusal::Issuer(shown(issuer)));
+        return Err(TokenRefusal::Issuer(presented(issuer)));
     }
 
     if policy.accepts(&tenant) {
         Ok(())
     } else {
-        Err(TokenRefusal::Tenant(shown(&tenant)))
+        Err(TokenRefusal::Tenant(presented(&tenant)))
     }
 }
 
@@ -167,7 +167,7 @@ pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<()
     if named.iter().any(|named| accepts(named)) {
         Ok(())
     } else {
-        Err(TokenRefusal::Audience(shown(&named.join(", "))))
+        Err(TokenRefusal::Audience(presented(&named.join(", "))))
     }
 }
 
@@ -193,6 +193,6 @@ fn text<'c>(claims: &'c Claims, name: &'static str) -> Result<&'c str, TokenRefu
 
 /// Shortens a value from a token to 200 characters, without control characters, for use in error
 /// messages.
-fn shown(text: &str) -> String {
+fn presented(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(200).collect()
 }

@@ -87,7 +87,7 @@ pub fn identify(
 
     check_kind(policy, token, &claims)?;
     check_audience(policy, &claims)?;
-    TokenLifetime::of(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
+    TokenLifetime::new(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
 
     let mut identity = identity_of(claims, &policy.claims, None);
     identity.introspected = Some(Secret::new(String::from_utf8_lossy(token)));

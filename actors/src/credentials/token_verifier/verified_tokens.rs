@@ -49,7 +49,7 @@ enum TokenText {
 }
 
 impl TokenText {
-    fn of(token: &[u8]) -> Self {
+    fn from_token(token: &[u8]) -> Self {
         if token.len() <= TEXT_MAX {
             Self::Whole(token.into())
         } else {
@@ -100,7 +100,7 @@ impl VerifiedTokens {
         let weight = token.len().min(TEXT_MAX) + CLAIMS_WEIGHT * token.len();
         let (shard, tag) = shard_and_tag(token);
         let verified = Arc::new(VerifiedToken {
-            text: TokenText::of(token),
+            text: TokenText::from_token(token),
             weight,
             lifetime,
             identity,

@@ -117,7 +117,7 @@ impl Scene {
             .enumerate()
             .map(|(at, name)| (self.region(at), &**name))
             .collect();
-        let view = ClusterView::of(&name(at), &members);
+        let view = ClusterView::new(&name(at), &members);
 
         let shard_sync = ShardSync::new(
             &limiter,

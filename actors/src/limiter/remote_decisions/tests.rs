@@ -53,7 +53,7 @@ impl Scene {
         let now = Instant::now();
         let (owner, policy) = limited(now);
         let (view, decisions) = (
-            ClusterView::of("e1", &MEMBERS),
+            ClusterView::new("e1", &MEMBERS),
             RemoteDecisions::new("e1".into(), "eu".into()),
         );
 
@@ -265,7 +265,7 @@ fn one_member_decides_for_a_region_or_for_all() {
         let strict = StrictMode { within, ..REGION };
         let asked = |(decisions, (region, me)): (&RemoteDecisions, &(&str, &str))| match decisions
             .ask(
-                &ClusterView::of(me, &MEMBERS),
+                &ClusterView::new(me, &MEMBERS),
                 limit_key,
                 ONE,
                 strict,

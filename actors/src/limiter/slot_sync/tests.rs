@@ -31,7 +31,7 @@ struct TestCluster {
     delay_ms: u64,
     /// One frame in this many is lost.
     loss: u64,
-    chance: u64,
+    random_bits: u64,
     frames: VecDeque<TestFrame>,
     /// For each caller: when it sends its next request, and the concurrency slot that it holds
     /// until then.
@@ -60,7 +60,7 @@ fn limit(slots: u64) -> Limit {
 impl TestNode {
     fn new(number: usize, nodes: usize, slots: u64, remembered: usize, now: Instant) -> Self {
         let names: Vec<String> = (0..nodes).map(|node| format!("n{node}")).collect();
-        let view = ClusterView::of(
+        let view = ClusterView::new(
             &names[number],
             &names
                 .iter()
@@ -118,7 +118,7 @@ impl TestCluster {
             ms: 0,
             delay_ms,
             loss: u64::MAX,
-            chance: 1,
+            random_bits: 1,
             frames: VecDeque::new(),
             callers: Vec::new(),
         };
@@ -131,11 +131,11 @@ impl TestCluster {
     }
 
     fn below(&mut self, end: u64) -> u64 {
-        self.chance = self
-            .chance
+        self.random_bits = self
+            .random_bits
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        (self.chance >> 33) % end
+        (self.random_bits >> 33) % end
     }
 
     fn owner(&self) -> usize {

@@ -335,13 +335,13 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
     hammer(|seed| {
         let mut state = seed;
         for round in 0..30_000u64 {
-            let chance = draw(&mut state);
-            let now = clock.tick(&fixture, chance);
-            let client = (chance >> 20) as usize % KEYS;
+            let random_bits = draw(&mut state);
+            let now = clock.tick(&fixture, random_bits);
+            let client = (random_bits >> 20) as usize % KEYS;
             let one = LimitCheck {
                 policy: &watched,
                 key: keys[client],
-                cost: 1 + (chance >> 40) % 2,
+                cost: 1 + (random_bits >> 40) % 2,
             };
 
             let all = LimitCheck {
@@ -349,7 +349,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
                 key: key(&shared, []),
                 cost: 1,
             };
-            let both = (chance >> 50).is_multiple_of(2);
+            let both = (random_bits >> 50).is_multiple_of(2);
             let decision = if both {
                 fixture.limiter.admit(&[all, one], now)
             } else {
@@ -373,7 +373,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
             if round % 64 == 0
                 && fixture
                     .limiter
-                    .sweep((chance >> 30) as usize % SHARDS, now)
+                    .sweep((random_bits >> 30) as usize % SHARDS, now)
                     .freed
                     > 0
             {

@@ -35,15 +35,15 @@ impl Scene {
     /// Sets up the test with a rate limit that four nodes share, and a key that has had no
     /// requests.
     fn calm() -> Self {
-        Self::of(per_second(100), 50)
+        Self::from_rate(per_second(100), 50)
     }
 
     /// Like `calm`, with a bucket that takes 1,000 seconds to refill.
     fn slow() -> Self {
-        Self::of(per_second(1), 1_000)
+        Self::from_rate(per_second(1), 1_000)
     }
 
-    fn of(rate: Rate, burst: u64) -> Self {
+    fn from_rate(rate: Rate, burst: u64) -> Self {
         let now = Instant::now();
         let limiter = Limiter::new(LimiterOptions {
             capacity: 64 * 2 * WATCHED_MAX,

@@ -169,11 +169,11 @@ impl WatchdogTask {
 
     async fn start_root(&mut self) {
         let now = self.environment.world.now();
-        let chance = self.environment.world.random_u64();
+        let random_bits = self.environment.world.random_u64();
         if self.child.slot().is_occupied() {
             return self
                 .supervisor
-                .start_postponed(self.child.id(), chance, now);
+                .start_postponed(self.child.id(), random_bits, now);
         }
 
         match self.child.spawn(&self.environment, None).await {
@@ -187,7 +187,8 @@ impl WatchdogTask {
             }
             Err(_) => {
                 self.child.slot().force_end(now);
-                self.supervisor.exited(self.child.id(), true, chance, now);
+                self.supervisor
+                    .exited(self.child.id(), true, random_bits, now);
             }
         }
     }

@@ -290,15 +290,15 @@ impl SupervisorActor {
 
     async fn start(&mut self, id: ActorPath) {
         let now = self.environment.world.now();
-        let chance = self.environment.world.random_u64();
+        let random_bits = self.environment.world.random_u64();
         let Some(child) = self.known.get(&id).map(|listed| listed.child.clone()) else {
             // The child was removed from the list in the meantime. Reporting an end has it
             // forgotten.
-            return self.supervisor.exited(&id, false, chance, now);
+            return self.supervisor.exited(&id, false, random_bits, now);
         };
 
         if child.slot().is_occupied() {
-            return self.supervisor.start_postponed(&id, chance, now);
+            return self.supervisor.start_postponed(&id, random_bits, now);
         }
 
         match child
@@ -315,7 +315,7 @@ impl SupervisorActor {
             // history.
             Err(_) => {
                 child.slot().force_end(now);
-                self.supervisor.exited(&id, true, chance, now);
+                self.supervisor.exited(&id, true, random_bits, now);
             }
         }
 

@@ -64,13 +64,13 @@ impl RestartStrategy {
 
 impl SupervisorPolicy {
     /// The wait before a child is restarted that has failed this often within the window.
-    pub(super) fn restart_wait(&self, failures: u32, chance: u64) -> Duration {
-        backoff(failures, chance, self.backoff_min, self.backoff_max)
+    pub(super) fn restart_wait(&self, failures: u32, random_bits: u64) -> Duration {
+        backoff(failures, random_bits, self.backoff_min, self.backoff_max)
     }
 
     /// Returns the wait before a child is restarted that has been down `times_down` times in a row.
-    pub(super) fn down_wait(&self, times_down: u32, chance: u64) -> Duration {
-        backoff(times_down, chance, self.down_min, self.down_max)
+    pub(super) fn down_wait(&self, times_down: u32, random_bits: u64) -> Duration {
+        backoff(times_down, random_bits, self.down_min, self.down_max)
     }
 }
 

@@ -322,7 +322,7 @@ fn a_child_that_keeps_failing_is_put_down() {
 #[test]
 fn chance_spreads_the_waits_over_the_whole_span() {
     let now = Instant::now();
-    for (failures, chance, expected) in [
+    for (failures, random_bits, expected) in [
         (1, 0, 10),
         (1, u64::MAX, 20),
         (2, u64::MAX, 40),
@@ -341,12 +341,12 @@ fn chance_spreads_the_waits_over_the_whole_span() {
             supervisor.started(&id("a"), now);
         }
 
-        supervisor.exited(&id("a"), true, chance, now);
+        supervisor.exited(&id("a"), true, random_bits, now);
         let wait = supervisor.deadline().expect("it is to be started again") - now;
         assert_eq!(
             wait.as_millis(),
             expected,
-            "failure {failures}, chance {chance:x}"
+            "failure {failures}, chance {random_bits:x}"
         );
     }
 }

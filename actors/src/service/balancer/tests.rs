@@ -12,7 +12,7 @@ struct BalancerFixture {
     balancer: Balancer,
     loads: Vec<Arc<EndpointState>>,
     now: Instant,
-    chance: u64,
+    random_bits: u64,
 }
 
 fn spread() -> SpreadPolicy {
@@ -72,7 +72,7 @@ impl BalancerFixture {
             balancer: Balancer::new(balance, &spread(), targets, now),
             loads,
             now: now + Duration::from_secs(1),
-            chance: 1,
+            random_bits: 1,
         }
     }
 
@@ -107,8 +107,8 @@ impl BalancerFixture {
     }
 
     fn pick_with(&mut self, key: Option<u64>, tried: TriedEndpoints) -> Option<usize> {
-        self.chance = mix(self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15));
-        self.balancer.pick(self.chance, self.now, key, tried)
+        self.random_bits = mix(self.random_bits.wrapping_add(0x9e37_79b9_7f4a_7c15));
+        self.balancer.pick(self.random_bits, self.now, key, tried)
     }
 
     fn pick(&mut self) -> usize {
@@ -150,7 +150,7 @@ impl BalancerFixture {
             flights.push_back((
                 done,
                 self.loads[picked].force_admit(self.now),
-                status(picked, mix(!self.chance)),
+                status(picked, mix(!self.random_bits)),
             ));
         }
 
@@ -270,7 +270,13 @@ fn an_endpoint_that_refuses_quickly_gets_no_more_than_its_share() {
 
 #[test]
 fn refusals_that_all_endpoints_give_do_not_help_a_slow_one() {
-    let half_missing = |_, chance: u64| if chance.is_multiple_of(2) { 404 } else { 200 };
+    let half_missing = |_, random_bits: u64| {
+        if random_bits.is_multiple_of(2) {
+            404
+        } else {
+            200
+        }
+    };
     let counts = BalancerFixture::new(&BalancePolicy::PeakEwma, &[1; 5]).serve_with(
         20_000,
         40,
@@ -503,7 +509,7 @@ fn a_recovered_endpoint_gets_its_share_gradually() {
             // Only time passes: all requests have ended.
             let mut at = BalancerFixture {
                 now: fixed.now + Duration::from_secs(second),
-                chance: 7,
+                random_bits: 7,
                 loads: fixed.loads.clone(),
                 balancer: Balancer::new(
                     &method,
@@ -618,22 +624,22 @@ fn ranks_beyond_the_last_level_share_it() {
 fn peeking_does_not_advance_round_robin() {
     for method in methods() {
         let fixture = BalancerFixture::levels(&method, &[0, 0, 1], &[]);
-        for chance in 0..50 {
+        for random_bits in 0..50 {
             let peeked =
                 fixture
                     .balancer
-                    .peek(chance, fixture.now, None, TriedEndpoints::default());
+                    .peek(random_bits, fixture.now, None, TriedEndpoints::default());
             assert_eq!(
                 peeked,
                 fixture
                     .balancer
-                    .peek(chance, fixture.now, None, TriedEndpoints::default())
+                    .peek(random_bits, fixture.now, None, TriedEndpoints::default())
             );
             assert_eq!(
                 peeked,
                 fixture
                     .balancer
-                    .pick(chance, fixture.now, None, TriedEndpoints::default())
+                    .pick(random_bits, fixture.now, None, TriedEndpoints::default())
             );
         }
     }
@@ -661,7 +667,7 @@ proptest! {
         decided: bool,
         slow: bool,
         key: Option<u64>,
-        chance: u64,
+        random_bits: u64,
     ) {
         let weights: Vec<u32> = endpoints.iter().map(|(weight, ..)| *weight).collect();
         let mut fixture = BalancerFixture::new(&methods()[method], &weights);
@@ -679,7 +685,7 @@ proptest! {
             targets.collect(),
             fixture.now,
         );
-        fixture.chance = chance;
+        fixture.random_bits = random_bits;
 
         let mut tried = TriedEndpoints::default();
         let mut flights = Vec::new();
@@ -715,10 +721,10 @@ proptest! {
             )
         };
 
-        fixture.chance = mix(fixture.chance);
+        fixture.random_bits = mix(fixture.random_bits);
         let picked = fixture
             .balancer
-            .pick(fixture.chance, fixture.now, key, tried)
+            .pick(fixture.random_bits, fixture.now, key, tried)
             .expect("there are endpoints");
         prop_assert_eq!(
             quality(picked),

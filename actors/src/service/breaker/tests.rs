@@ -289,7 +289,7 @@ fn simulate(
     let balancer = Balancer::new(&BalancePolicy::PeakEwma, &spread, targets, start);
     let (mut failed, mut sent, mut open): (Vec<u64>, Vec<[u32; 5]>, Vec<SimulatedAttempt>) =
         (Vec::new(), Vec::new(), Vec::new());
-    let mut chance = 1u64;
+    let mut random_bits = 1u64;
     for now in 0..seconds * 1_000 {
         sent.resize(now as usize / 1_000 + 1, [0; 5]);
         let fault_of = |endpoint: usize| {
@@ -328,10 +328,10 @@ fn simulate(
         }
 
         for tried in retries.into_iter().chain([TriedEndpoints::default(); 2]) {
-            chance = chance
+            random_bits = random_bits
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
-            let pick = |tried| balancer.pick(chance ^ chance >> 31, at(now), None, tried);
+            let pick = |tried| balancer.pick(random_bits ^ random_bits >> 31, at(now), None, tried);
             let (endpoint, flight) =
                 pick_and_admit(tried, at(now), pick, |at| &loads[at]).expect("nothing is bounded");
             sent[now as usize / 1_000][endpoint] += 1;
@@ -340,7 +340,7 @@ fn simulate(
             let takes = if fault == Some(SimulatedFault::Stalled) {
                 FIRST_BYTE
             } else {
-                1 + chance % 3
+                1 + random_bits % 3
             };
 
             open.push(SimulatedAttempt {

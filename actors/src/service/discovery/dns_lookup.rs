@@ -97,7 +97,7 @@ impl DnsLookup {
         response: DnsResponse,
         policy: &DiscoveryPolicy,
         now: Instant,
-        chance: u64,
+        random_bits: u64,
     ) {
         self.last_response = Some(now);
         let wait = match response {
@@ -106,7 +106,7 @@ impl DnsLookup {
                 self.state = LookupState::Fresh;
                 self.problem = None;
                 self.problems_in_row = 0;
-                lifetime(ttl, policy, chance)
+                lifetime(ttl, policy, random_bits)
             }
             DnsResponse::NotFound(not_found) => {
                 // The time at which the records are dropped counts from the first response of this
@@ -123,14 +123,14 @@ impl DnsLookup {
                     ),
                 };
                 self.state = state;
-                self.record_problem(reason.into(), policy, now, chance)
+                self.record_problem(reason.into(), policy, now, random_bits)
             }
             DnsResponse::Failed(reason) => {
                 // A failure does not revoke an earlier response that the name does not exist.
                 if !self.state.is_absent() {
                     self.state = LookupState::Failing;
                 }
-                self.record_problem(reason, policy, now, chance)
+                self.record_problem(reason, policy, now, random_bits)
             }
         };
 
@@ -139,7 +139,12 @@ impl DnsLookup {
     }
 
     /// Drops expired records and fails an unanswered query. Returns whether to send the query now.
-    pub(super) fn expire(&mut self, policy: &DiscoveryPolicy, now: Instant, chance: u64) -> bool {
+    pub(super) fn expire(
+        &mut self,
+        policy: &DiscoveryPolicy,
+        now: Instant,
+        random_bits: u64,
+    ) -> bool {
         self.drop_expired_records(policy, now);
 
         match self.next {
@@ -152,7 +157,7 @@ impl DnsLookup {
                     DnsResponse::Failed("the DNS query timed out".into()),
                     policy,
                     now,
-                    chance,
+                    random_bits,
                 );
                 false
             }
@@ -215,12 +220,17 @@ impl DnsLookup {
         reason: Arc<str>,
         policy: &DiscoveryPolicy,
         now: Instant,
-        chance: u64,
+        random_bits: u64,
     ) -> Duration {
         let since = self.problem.as_ref().map_or(now, |(since, _)| *since);
         self.problem = Some((since, reason));
         self.problems_in_row = self.problems_in_row.saturating_add(1);
-        backoff(self.problems_in_row, chance, policy.ttl_min, policy.ttl_max)
+        backoff(
+            self.problems_in_row,
+            random_bits,
+            policy.ttl_min,
+            policy.ttl_max,
+        )
     }
 
     fn drop_expired_records(&mut self, policy: &DiscoveryPolicy, now: Instant) {
@@ -241,8 +251,8 @@ impl DnsLookup {
 }
 
 /// How long a response is valid: its time to live within the policy's bounds, less a random part.
-fn lifetime(ttl: Duration, policy: &DiscoveryPolicy, chance: u64) -> Duration {
+fn lifetime(ttl: Duration, policy: &DiscoveryPolicy, random_bits: u64) -> Duration {
     let ttl = ttl.clamp(policy.ttl_min, policy.ttl_max.max(policy.ttl_min));
-    let jitter = JITTER * (chance >> 11) as f64 / (1u64 << 53) as f64;
+    let jitter = JITTER * (random_bits >> 11) as f64 / (1u64 << 53) as f64;
     ttl.mul_f64(1.0 - jitter).max(policy.ttl_min)
 }

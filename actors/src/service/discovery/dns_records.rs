@@ -18,7 +18,7 @@ pub(super) struct SrvTarget {
 }
 
 impl SrvTarget {
-    pub(super) fn of(record: &DnsRecord) -> Option<Self> {
+    pub(super) fn from_record(record: &DnsRecord) -> Option<Self> {
         match record {
             DnsRecord::Srv {
                 priority,

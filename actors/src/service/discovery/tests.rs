@@ -203,19 +203,19 @@ fn a_name_is_queried_once_for_each_ip_version() {
 
 #[test]
 fn a_response_is_valid_for_its_time_to_live_within_the_bounds() {
-    let check = |ttl: u64, chance: u64, expected: f64| {
+    let check = |ttl: u64, random_bits: u64, expected: f64| {
         let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
         fixture.discovery.observe(
             &question(NAME, DnsRecordType::A),
             answer("10.0.0.1", ttl),
             fixture.at(5.0),
-            chance,
+            random_bits,
         );
 
         let next = fixture.discovery.deadline().expect("it is asked again") - fixture.at(5.0);
         assert!(
             (next.as_secs_f64() - expected).abs() < 1e-3,
-            "ttl {ttl}, chance {chance:x}: {next:?}"
+            "ttl {ttl}, chance {random_bits:x}: {next:?}"
         );
     };
 
@@ -798,11 +798,11 @@ proptest! {
         let mut fixture = DiscoveryFixture::addresses(family);
         let mut queries: BTreeMap<DnsRecordType, Instant> = BTreeMap::new();
         let mut now = fixture.epoch;
-        for ((kind, answer), step, chance) in steps {
+        for ((kind, answer), step, random_bits) in steps {
             let until = now + Duration::from_millis(step);
             while let Some(due) = fixture.discovery.deadline().filter(|due| *due <= until) {
                 now = due.max(now);
-                fixture.discovery.expire(now, chance);
+                fixture.discovery.expire(now, random_bits);
                 for effect in &fixture.discovery.effects {
                     if let DiscoveryEffect::Lookup(query) = effect
                         && let Some(answered) = queries.remove(&query.kind)
@@ -825,7 +825,7 @@ proptest! {
             now = until;
             fixture
                 .discovery
-                .observe(&question(NAME, kind), answer, now, chance);
+                .observe(&question(NAME, kind), answer, now, random_bits);
             queries.insert(kind, now);
 
             fixture.apply();
@@ -866,7 +866,7 @@ proptest! {
         fixture.apply();
         let before = fixture.shown();
         let mut now = fixture.at(2.0);
-        for (v4, step, chance) in steps {
+        for (v4, step, random_bits) in steps {
             now += Duration::from_millis(step);
             let kind = if v4 {
                 DnsRecordType::A
@@ -874,12 +874,12 @@ proptest! {
                 DnsRecordType::Aaaa
             };
 
-            fixture.discovery.expire(now, chance);
+            fixture.discovery.expire(now, random_bits);
             fixture.discovery.observe(
                 &question(NAME, kind),
                 DnsResponse::Failed("SERVFAIL".into()),
                 now,
-                chance,
+                random_bits,
             );
             fixture.apply();
             prop_assert_eq!(&fixture.shown(), &before);

@@ -88,7 +88,7 @@ impl PodSource {
             return DiscoveryState::Unknown;
         };
 
-        match (known.trouble().cloned(), &self.empty) {
+        match (known.last_error().cloned(), &self.empty) {
             (Some((since, why)), _) if !self.endpoints.is_empty() => {
                 DiscoveryState::Stale { since, why }
             }

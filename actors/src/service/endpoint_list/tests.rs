@@ -572,7 +572,7 @@ fn pods_are_endpoints_beside_others_and_stay_across_reloads() {
     );
 
     let mut failing = ServicePods::clone(&known);
-    failing.set_trouble("no answer", now);
+    failing.set_error("no answer", now);
     list.observe_pods(&orders, &Arc::new(failing), now);
     assert_eq!(list.endpoints().len(), 3);
     assert!(matches!(

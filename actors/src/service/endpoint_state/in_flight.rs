@@ -98,7 +98,7 @@ impl InFlightRequest {
 
         let ended_run = revoked.unwrap_or(0);
         load.hot.failed.store(
-            u64::from(stamp) << 32 | u64::from(PackedFailure::of(failure).0),
+            u64::from(stamp) << 32 | u64::from(PackedFailure::from_failure(failure).0),
             Relaxed,
         );
 
@@ -124,7 +124,11 @@ impl InFlightRequest {
         let breaker = &load.hot.breaker;
         if let Some(round) = self.take_trial_round() {
             let length = |out, times| {
-                breaker.out_duration_millis(out == OutOfRotation::Open, times, load.chance(now))
+                breaker.out_duration_millis(
+                    out == OutOfRotation::Open,
+                    times,
+                    load.random_bits(now),
+                )
             };
 
             if load
@@ -160,7 +164,7 @@ impl InFlightRequest {
                 OutOfRotation::Ejected,
                 reached.why,
                 bound,
-                load.chance(now),
+                load.random_bits(now),
                 now,
             );
         }

@@ -33,7 +33,7 @@ impl LatencyAverage {
 
     /// Creates a latency average from a single sample of `nanos` nanoseconds, taken at the
     /// millisecond timestamp `stamp`.
-    pub(super) fn of(nanos: f32, stamp: u32) -> Self {
+    pub(super) fn new(nanos: f32, stamp: u32) -> Self {
         Self { nanos, stamp }
     }
 
@@ -83,7 +83,7 @@ mod tests {
         const DAY: u32 = 86_400_000;
 
         for quiet in [1, 24, 25, 30, 49].map(|days| days * DAY) {
-            let slow = LatencyAverage::of(5e9, 7).observe(2e7, quiet + 7);
+            let slow = LatencyAverage::new(5e9, 7).observe(2e7, quiet + 7);
             assert_eq!(slow.nanos, 2e7, "after {quiet} ms");
             assert_eq!(slow.stamp, quiet + 7);
         }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_request_with_an_older_time_does_not_set_the_time_back() {
-        let average = LatencyAverage::of(5e9, 10_000).observe(1e9, 9_000);
+        let average = LatencyAverage::new(5e9, 10_000).observe(1e9, 9_000);
         assert_eq!((average.nanos, average.stamp), (5e9, 10_000));
     }
 }

@@ -59,7 +59,7 @@ impl BitField {
         ((1 << self.bits) - 1) << self.shift
     }
 
-    const fn of(self, word: u64) -> u32 {
+    const fn read(self, word: u64) -> u32 {
         ((word & self.mask()) >> self.shift) as u32
     }
 
@@ -104,11 +104,11 @@ impl RotationState {
     }
 
     pub(super) fn has(self, flag: RotationFlag) -> bool {
-        flag.field().of(self.0) == 1
+        flag.field().read(self.0) == 1
     }
 
     pub(super) fn phase(self, now: u32) -> RotationPhase {
-        let out = match OUT.of(self.0) {
+        let out = match OUT.read(self.0) {
             0 => return RotationPhase::In,
             1 => OutOfRotation::Ejected,
             _ => OutOfRotation::Open,
@@ -136,18 +136,18 @@ impl RotationState {
     }
 
     pub(super) fn why(self) -> Option<VerdictReason> {
-        VerdictReason::of(WHY.of(self.0))
+        VerdictReason::from_number(WHY.read(self.0))
     }
 
     pub(super) fn stamp(self) -> u32 {
-        STAMP.of(self.0)
+        STAMP.read(self.0)
     }
 
     /// Returns the endpoint's number of consecutive ejections. It falls by one for every `forget`
     /// milliseconds back in rotation.
     pub(super) fn times(self, now: u32, forget: u32) -> u32 {
-        let times = TIMES.of(self.0);
-        if OUT.of(self.0) != 0 {
+        let times = TIMES.read(self.0);
+        if OUT.read(self.0) != 0 {
             return times;
         }
         times.saturating_sub(now.wrapping_sub(self.stamp()) / forget.max(1))
@@ -163,7 +163,7 @@ impl RotationState {
         forget: u32,
         length: impl Fn(u32) -> u32,
     ) -> Option<Self> {
-        if OUT.of(self.0) != 0 {
+        if OUT.read(self.0) != 0 {
             return None;
         }
         let times = self.times(now, forget) + 1;
@@ -187,21 +187,21 @@ impl RotationState {
     pub(super) fn with_trial(self, now: u32, half_open: u32) -> Option<Self> {
         let room =
             matches!(self.phase(now), RotationPhase::HalfOpen(_)) && self.has_room(half_open);
-        room.then(|| Self(ADMITTED.put(self.0, u64::from(ADMITTED.of(self.0)) + 1)))
+        room.then(|| Self(ADMITTED.put(self.0, u64::from(ADMITTED.read(self.0)) + 1)))
     }
 
     /// Whether a half-open endpoint may admit another trial request, of at most `half_open`. It
     /// also may if all admitted ones have succeeded: a reload has then lowered `half_open`
     /// meanwhile, and the next success brings the endpoint back.
     fn has_room(self, half_open: u32) -> bool {
-        let admitted = ADMITTED.of(self.0);
-        admitted < half_open || admitted == PASSED.of(self.0)
+        let admitted = ADMITTED.read(self.0);
+        admitted < half_open || admitted == PASSED.read(self.0)
     }
 
     /// Counts a successful trial request to a half-open endpoint in `round`. The last one needed
     /// puts the endpoint back into rotation.
     pub(super) fn passed(self, round: u32, half_open: u32, now: u32) -> Option<Self> {
-        let passed = PASSED.of(self.0) + 1;
+        let passed = PASSED.read(self.0) + 1;
         let next = if passed >= half_open {
             self.restored(now)?
         } else {
@@ -221,14 +221,14 @@ impl RotationState {
         let RotationPhase::HalfOpen(out) = self.phase(now) else {
             return None;
         };
-        let times = (TIMES.of(self.0) + 1).min(TIMES_MAX as u32);
+        let times = (TIMES.read(self.0) + 1).min(TIMES_MAX as u32);
         self.is_round(round, now)
             .then(|| self.out_until(now, times, length(out, times)))
     }
 
     /// Frees the slot of a trial request to a half-open endpoint that ended without an outcome.
     pub(super) fn abandoned(self, round: u32, now: u32) -> Option<Self> {
-        let admitted = ADMITTED.of(self.0).checked_sub(1)?;
+        let admitted = ADMITTED.read(self.0).checked_sub(1)?;
         self.is_round(round, now)
             .then(|| Self(ADMITTED.put(self.0, u64::from(admitted))))
     }
@@ -245,7 +245,7 @@ impl RotationState {
 
     pub(super) fn restored(self, now: u32) -> Option<Self> {
         let word = STAMP.put(OUT.put(self.0, 0), u64::from(now));
-        (OUT.of(self.0) != 0).then(|| Self(WHY.put(ADMITTED.put(PASSED.put(word, 0), 0), 0)))
+        (OUT.read(self.0) != 0).then(|| Self(WHY.put(ADMITTED.put(PASSED.put(word, 0), 0), 0)))
     }
 
     pub(super) fn flagged(self, flag: RotationFlag, is_set: bool) -> Option<Self> {
@@ -310,7 +310,7 @@ mod tests {
                 match state.phase(now) {
                     RotationPhase::In => "in".to_string(),
                     RotationPhase::Out(_) => format!("out {}", state.stamp()),
-                    RotationPhase::HalfOpen(_) => format!("half {}", ADMITTED.of(state.0)),
+                    RotationPhase::HalfOpen(_) => format!("half {}", ADMITTED.read(state.0)),
                 }
             })
             .collect();

@@ -201,11 +201,11 @@ proptest! {
         let mut health = EndpointHealth::new(policy(), true, chances[0], epoch());
         health.set_nodes(nodes);
         let stretched = 5.0 * f64::from(nodes.clamp(1, 10));
-        for chance in chances {
+        for random_bits in chances {
             let now = health.deadline().expect("there is a next probe");
             health.expire(now);
             let sent = health.take_due_probe().expect("it is due");
-            health.observe(sent.number, Ok(()), chance, now);
+            health.observe(sent.number, Ok(()), random_bits, now);
             let wait = (health.deadline().expect("there is a next probe") - now).as_secs_f64();
             prop_assert!(wait >= stretched * 0.9 - 1e-6 && wait <= stretched * 1.1 + 1e-6);
         }

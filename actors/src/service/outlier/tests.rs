@@ -314,13 +314,13 @@ proptest! {
     fn the_order_of_requests_in_an_interval_does_not_matter(
         failures in prop::collection::vec(0..=100u32, 5..10),
         order in any::<prop::sample::Index>(),
-        chance: u64,
+        random_bits: u64,
     ) {
         let policy = OutlierPolicy {
             failure_percentage_threshold: Some(Ratio(0.7)),
             ..statistical()
         };
-        let ejected = |shift: usize, chance: u64| {
+        let ejected = |shift: usize, random_bits: u64| {
             let mut service = OutlierFixture::new(&policy, failures.len());
             let mut listed = OutlierFixture::named(&service.loads);
             listed.rotate_left(shift);
@@ -332,12 +332,12 @@ proptest! {
                 service.send(at, 100, failures[at], now);
             }
 
-            service.detector.expire(chance, service.at(10));
+            service.detector.expire(random_bits, service.at(10));
             service.out(service.at(10))
         };
 
         let shift = order.index(failures.len());
-        let out = ejected(shift, chance);
+        let out = ejected(shift, random_bits);
         prop_assert_eq!(&out, &ejected(0, 0));
         prop_assert!(out.len() * 2 <= failures.len(), "never more than half");
     }

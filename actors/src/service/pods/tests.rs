@@ -197,9 +197,9 @@ fn the_service_is_read_again_when_its_slices_have_other_ports() {
 fn trouble_changes_no_endpoint_and_keeps_its_beginning() {
     let mut pods = pods([slice("a", "IPv4", "http=8080", "10.0.0.1/ready")]);
     let begun = epoch();
-    pods.set_trouble("refused", begun);
-    pods.set_trouble("timed out", begun + Duration::from_secs(5));
-    assert_eq!(pods.trouble(), Some(&(begun, "timed out".into())));
+    pods.set_error("refused", begun);
+    pods.set_error("timed out", begun + Duration::from_secs(5));
+    assert_eq!(pods.last_error(), Some(&(begun, "timed out".into())));
     assert_eq!(shown(&pods, &HTTP, AddressFamily::Auto), "10.0.0.1:8080");
 }
 

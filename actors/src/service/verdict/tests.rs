@@ -114,14 +114,14 @@ fn a_report_is_sorted_by_name_and_contains_the_reasons() {
 #[test]
 fn reasons_and_failures_convert_to_numbers_and_back() {
     for &reason in VerdictReason::VARIANTS {
-        assert_eq!(VerdictReason::of(reason as u32), Some(reason));
+        assert_eq!(VerdictReason::from_number(reason as u32), Some(reason));
         assert_eq!(
             serde_json::to_value(reason).expect("a reason is JSON"),
             json!(reason.as_str())
         );
     }
 
-    assert_eq!(VerdictReason::of(0), None);
+    assert_eq!(VerdictReason::from_number(0), None);
 
     for failure in [
         EndpointFailure::Connect,
@@ -132,7 +132,10 @@ fn reasons_and_failures_convert_to_numbers_and_back() {
         EndpointFailure::Grpc(GrpcFailure::Unknown),
         EndpointFailure::Grpc(GrpcFailure::DataLoss),
     ] {
-        assert_eq!(PackedFailure::of(failure).failure(), Some(failure));
+        assert_eq!(
+            PackedFailure::from_failure(failure).failure(),
+            Some(failure)
+        );
     }
 
     assert_eq!(PackedFailure(0).failure(), None);

@@ -12,7 +12,7 @@ pub(super) type Unit = Vec<Arc<Head>>;
 /// served, the earliest first, and those that would leave a change set served in part, each with
 /// the reason. `heads` has at most one change for each document, and `sets` has all sets that these
 /// name.
-pub(super) fn of(
+pub(super) fn group(
     heads: Vec<Arc<Head>>,
     sets: &BTreeMap<BlobId, ChangeSet>,
     list: &DocumentList,

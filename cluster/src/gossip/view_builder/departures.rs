@@ -86,7 +86,7 @@ impl ViewBuilder {
             }
             ForgetScope::Region(region) => self
                 .view
-                .of_region(region)
+                .for_region(region)
                 .map(|member| member.generation)
                 .max(),
         };

@@ -56,7 +56,7 @@ pub(super) struct OtherRegions {
 }
 
 impl OtherRegions {
-    pub(super) fn of(builder: &ViewBuilder, now: Instant) -> Self {
+    pub(super) fn new(builder: &ViewBuilder, now: Instant) -> Self {
         let mut heard = Self::default();
 
         // Only representatives need to know what could be passed on.

@@ -358,7 +358,7 @@ impl ViewBuilder {
             let members = self.ours.len();
             let alive = self
                 .view
-                .of_region(&self.info.region)
+                .for_region(&self.info.region)
                 .filter(|member| member.is_alive());
             let health = health::region_health(alive.map(|member| &member.info.health));
 

@@ -40,7 +40,7 @@ impl Net {
             net: self.clone(),
             ip: IpAddr::from([192, 0, 2, last]),
             ahead: Duration::ZERO,
-            chance: AtomicU64::new(last.into()),
+            random_bits: AtomicU64::new(last.into()),
         })
     }
 
@@ -49,7 +49,7 @@ impl Net {
             net: self.clone(),
             ip: IpAddr::from([192, 0, 2, last]),
             ahead,
-            chance: AtomicU64::new(last.into()),
+            random_bits: AtomicU64::new(last.into()),
         })
     }
 
@@ -73,7 +73,7 @@ pub(super) struct Host {
     net: Net,
     ip: IpAddr,
     ahead: Duration,
-    chance: AtomicU64,
+    random_bits: AtomicU64,
 }
 
 impl Host {
@@ -104,7 +104,7 @@ impl World for Host {
     }
 
     fn random_u64(&self) -> u64 {
-        self.chance
+        self.random_bits
             .fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed)
             .wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }

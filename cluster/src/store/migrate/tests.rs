@@ -173,7 +173,7 @@ fn a_file_of_a_later_format_is_neither_read_nor_written() {
 
     let (records, read) = file.open_records();
     assert!(matches!(
-        records.trouble(),
+        records.last_error(),
         Some(StoreError::NewerFormat { .. })
     ));
     assert_eq!(read, []);
@@ -181,7 +181,7 @@ fn a_file_of_a_later_format_is_neither_read_nor_written() {
 
     let node = NodeStore::from_store(Box::new(file.clone()));
     assert!(matches!(
-        node.trouble(),
+        node.last_error(),
         Some(StoreError::NewerFormat { .. })
     ));
     let _ = node.keep_configuration(b"[node]");

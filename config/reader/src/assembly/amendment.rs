@@ -47,10 +47,10 @@ pub(super) struct Latest {
 impl Latest {
     /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called
     /// right after it was built from its documents.
-    pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
+    pub(super) fn new(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
         let is_plain =
             !outcome.has_moved_problems && outcome.loaded.gateway.as_ref()?.objects.is_none();
-        let whole = is_plain.then(|| Assembled::of(outcome, cache))??;
+        let whole = is_plain.then(|| Assembled::new(outcome, cache))??;
         let mut index = HashMap::<Link, Names>::new();
         for document in whole.documents() {
             for link in whole.links(&document.name) {
@@ -123,7 +123,7 @@ impl Latest {
                 cache,
             );
 
-            match Assembled::of(&outcome, cache) {
+            match Assembled::new(&outcome, cache) {
                 Some(assembled) if cache.resets == resets => Ok(assembled),
                 _ => Err(outcome.unresolved),
             }

@@ -2,7 +2,7 @@
 //! precedence keep all of them.
 
 use super::reach::Reach;
-use crate::trespass::route_index::RouteIndex;
+use crate::ownership::route_index::RouteIndex;
 use config::{
     HostPattern, ListenerConfig, ListenerName, Route, RouteMatcher, RoutingTable,
     gateway::common_requests::{CommonRequests, includes},
@@ -51,7 +51,7 @@ impl<'g> Entrances<'g> {
         counts: impl Fn(&Route) -> bool,
         steps: &mut usize,
     ) -> bool {
-        let Some(sent) = CommonRequests::of(&protected.sent, &open.sent) else {
+        let Some(sent) = CommonRequests::new(&protected.sent, &open.sent) else {
             return false;
         };
         if open.route.is_tunnel() {
@@ -73,7 +73,7 @@ impl<'g> Entrances<'g> {
             ..other.clone()
         };
         let (Some(common), Some(host)) = (
-            CommonRequests::of(&anywhere, &there),
+            CommonRequests::new(&anywhere, &there),
             narrower(&anywhere.host, &there.host),
         ) else {
             return false;
@@ -107,11 +107,11 @@ impl<'g> Entrances<'g> {
                     .serving(route)
                     .iter()
                     .all(|it| self.serving(refusal).contains(it))
-                && CommonRequests::of(own, &route.matcher).is_some()
+                && CommonRequests::new(own, &route.matcher).is_some()
         });
 
         // Without the refusal, no request would get past a route that matches them all.
-        let all = CommonRequests::of(own, own);
+        let all = CommonRequests::new(own, own);
         let takes_all = |route: &Route| {
             all.as_ref()
                 .is_some_and(|it| it.are_matched_by([&*route.matcher].into_iter()))

@@ -3,7 +3,7 @@
 //! Two routes need not match any request in common to reach the same thing: `/public/**` without
 //! its prefix reaches the `/admin/**` of the same service.
 
-use crate::trespass::route_index::RouteIndex;
+use crate::ownership::route_index::RouteIndex;
 use config::{
     CatchAll, Destination, Fallback, HostHeaderPolicy, HostPattern, KubernetesServicePort,
     PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,

@@ -154,7 +154,7 @@ fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
         return Some(LogPart::Field(field));
     }
 
-    match ValueTemplatePart::of_prefixed_name(name)? {
+    match ValueTemplatePart::from_prefixed_name(name)? {
         ValueTemplatePart::Sent(SentValue::Header(name)) => {
             r.header_names.parse(&name).ok().map(LogPart::Header)
         }

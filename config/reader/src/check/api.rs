@@ -196,7 +196,7 @@ pub(super) fn versions(
         route.announcements = announcements(version, &vary).into();
 
         // The fallbacks and the operations are derived from the finished route of the version.
-        let mut overrides = route::Overrides::of(base_table, None);
+        let mut overrides = route::Overrides::new(base_table, None);
         overrides.has_openapi |= table.openapi.is_some();
         overrides.complete_services(&mut route);
 
@@ -243,7 +243,7 @@ fn with_version_settings(
     bodies::check_order(&response.body, at, r);
 
     let named_headers = r.header_names.since(names_mark);
-    let terms = route::Overrides::of(base_table, None).at(&service);
+    let terms = route::Overrides::new(base_table, None).at(&service);
 
     Some(Route {
         request: Arc::new(request),

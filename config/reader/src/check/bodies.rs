@@ -269,7 +269,7 @@ fn template(
 ) -> Option<BodyTemplate> {
     let content_type = table.content_type.0.clone();
     let media_type = BodyFormat::media_type(content_type.to_str().unwrap_or_default());
-    let Some(format) = BodyFormat::of_media_type(&media_type) else {
+    let Some(format) = BodyFormat::from_media_type(&media_type) else {
         let problem = r.problems.error(
             codes::BAD_TEMPLATE,
             table.content_type.at,
@@ -307,7 +307,7 @@ pub(super) fn own_response(
         "text/plain" => Some(BodyFormat::Text),
         // HTML is escaped as XML is.
         "text/html" => Some(BodyFormat::Xml),
-        other => BodyFormat::of_media_type(other),
+        other => BodyFormat::from_media_type(other),
     };
 
     let Some(format) = format else {

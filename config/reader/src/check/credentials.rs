@@ -41,11 +41,11 @@ pub(super) fn credentials(
         return None;
     }
 
-    of_service(table, r)
+    for_service(table, r)
 }
 
 /// Checks the credentials with which shoal authenticates to a service.
-pub(super) fn of_service(
+pub(super) fn for_service(
     table: &Spanned<CredentialsTable>,
     r: &mut ConfigReader<'_>,
 ) -> Option<UpstreamCredentials> {

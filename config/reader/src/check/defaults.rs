@@ -191,13 +191,13 @@ fn forwards(route: &RouteTable) -> bool {
 /// The innermost `inherit` that is written decides.
 fn inherits_headers(
     (edits, of_edits): (&TableMeta, bool),
-    (route, of_route): (&TableMeta, bool),
+    (route, for_route): (&TableMeta, bool),
     default: Option<&bool>,
 ) -> bool {
     if edits.is_written("inherit") {
         of_edits
     } else if route.is_written("inherit") {
-        of_route
+        for_route
     } else {
         default.copied().unwrap_or(true)
     }

@@ -103,7 +103,7 @@ fn identity_of_environment(r: &ConfigReader<'_>) -> UpstreamCredentials {
         return UpstreamCredentials::AzureWorkloadIdentity(identity);
     }
 
-    let mut identity = VaultIdentity::of_machine(client_id);
+    let mut identity = VaultIdentity::for_machine(client_id);
     let header = variable("IDENTITY_HEADER", r);
     let endpoint = variable("IDENTITY_ENDPOINT", r);
     if let (Some(endpoint), Some(header)) = (endpoint, header)

@@ -139,7 +139,7 @@ fn broken_locks<'d>(
 ) -> Vec<&'d Spanned<LockedKey>> {
     // A route cannot override a locked `scopes`, `roles` or `claims`, so its own values stand in
     // for those of `[defaults]`.
-    let required = Protection::of_defaults(&route.access, networks);
+    let required = Protection::for_defaults(&route.access, networks);
 
     route
         .protection()

@@ -174,7 +174,7 @@ fn path(
 }
 
 /// Returns the lookups that a route names, followed by those that they need.
-pub(super) fn of_route(
+pub(super) fn for_route(
     table: &RouteTable,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,

@@ -72,7 +72,7 @@ pub(super) fn listener(
     table: Spanned<ListenTable>,
     r: &mut ConfigReader<'_>,
 ) -> Option<ListenerConfig> {
-    let transparent = super::transparency::of_listener(&table);
+    let transparent = super::transparency::for_listener(&table);
     let at = table.at;
     let table = table.value;
     let bind = table.bind.as_ref()?;
@@ -83,7 +83,7 @@ pub(super) fn listener(
     let tls = match &table.tls {
         Some(choice) => match &choice.value {
             TlsChoice::Tls(written) => Some(tls(written, choice.at, r)?),
-            TlsChoice::Ingress => Some(ListenerTls::of_objects(HostCertificates::default())),
+            TlsChoice::Ingress => Some(ListenerTls::for_objects(HostCertificates::default())),
             TlsChoice::None => None,
         },
         None => {

@@ -27,7 +27,7 @@ use toml::de::{DeTable, DeValue};
 impl SharedDefinitions {
     /// Copies what the routes of Kubernetes objects may use of the node's configuration, with the
     /// source texts that messages about it need.
-    pub(super) fn of(
+    pub(super) fn new(
         known: &ConfigDefinitions,
         defaults: Option<&Spanned<DefaultsTable>>,
         r: &ConfigReader<'_>,

@@ -298,7 +298,7 @@ pub(super) fn objects(
 
     ObjectsConfig {
         settings: Arc::new(settings),
-        shared: Arc::new(SharedDefinitions::of(known, defaults, r)),
+        shared: Arc::new(SharedDefinitions::new(known, defaults, r)),
         base: None,
     }
 }

@@ -56,21 +56,21 @@ struct ChosenDocument<'a> {
 }
 
 impl<'a> ChosenDocument<'a> {
-    fn of_route(route: &Route, used: &'a OpenApiUse) -> Self {
+    fn for_route(route: &Route, used: &'a OpenApiUse) -> Self {
         Self {
             used,
             describes: Describes::CallerRequests,
-            reach: Reach::of_callers(route),
+            reach: Reach::for_callers(route),
             service_base: Segments::new(),
         }
     }
 
     /// Returns `None` if the service has no document.
-    fn of_service(route: &Route, service: &'a ServiceConfig) -> Option<Self> {
+    fn for_service(route: &Route, service: &'a ServiceConfig) -> Option<Self> {
         Some(Self {
             used: service.openapi.as_ref()?,
             describes: Describes::EndpointRequests,
-            reach: Reach::of_endpoints(route),
+            reach: Reach::for_endpoints(route),
             service_base: base_of_service(service),
         })
     }
@@ -95,10 +95,10 @@ pub(super) fn operations(
     let service = route.sides().next()?;
     let chosen = match own {
         // The choice is empty for `openapi = "none"`.
-        Some(choice) => ChosenDocument::of_route(route, choice.0.as_ref()?),
+        Some(choice) => ChosenDocument::for_route(route, choice.0.as_ref()?),
         None => {
             check_split_agrees(route, service, at, r)?;
-            ChosenDocument::of_service(route, service)?
+            ChosenDocument::for_service(route, service)?
         }
     };
     let used = chosen.used;
@@ -231,7 +231,7 @@ fn base_of_service(service: &ServiceConfig) -> Segments {
 /// was made for a fallback or an operation, whose service may differ from the original's.
 pub(super) fn service_document(route: &Route) -> Option<Arc<RouteDocument>> {
     let service = route.sides().next()?;
-    let chosen = ChosenDocument::of_service(route, service)?;
+    let chosen = ChosenDocument::for_service(route, service)?;
 
     let bases = candidate_bases(route, &chosen);
     let base = bases
@@ -274,7 +274,7 @@ pub(super) fn report_unreached_documents(route: &Route, at: Span, r: &mut Config
 /// Returns a warning if the route reaches no operation in the document of its service.
 fn unreached_document(route: &Route) -> Option<String> {
     let document = route.service_document()?;
-    let reach = Reach::of_endpoints(route);
+    let reach = Reach::for_endpoints(route);
     if reaches_any(route, &reach, &document.used, &document.base) {
         return None;
     }
@@ -497,7 +497,7 @@ fn report_unreached(used: &OpenApiUse, base: &Segments, at: Span, r: &mut Config
 }
 
 impl Reach {
-    fn of_callers(route: &Route) -> Self {
+    fn for_callers(route: &Route) -> Self {
         let path = &route.matcher.path;
         let segments = path.segments.iter().map(|segment| match segment {
             PathSegment::Literal(literal) => Some(Arc::clone(literal)),
@@ -510,21 +510,21 @@ impl Reach {
         }
     }
 
-    fn of_endpoints(route: &Route) -> Self {
+    fn for_endpoints(route: &Route) -> Self {
         match &route.request.path {
-            None => Self::of_callers(route),
+            None => Self::for_callers(route),
             Some(PathRewrite::StripPrefix(prefix)) => {
-                let mut reach = Self::of_callers(route);
+                let mut reach = Self::for_callers(route);
                 let stripped = segments(prefix).len().min(reach.segments.len());
                 reach.segments.drain(..stripped);
                 reach
             }
-            Some(PathRewrite::To(template)) => Self::of_template(template, &route.matcher.path),
+            Some(PathRewrite::To(template)) => Self::from_template(template, &route.matcher.path),
         }
     }
 
     /// Returns the paths that `template` can make from requests that match `pattern`.
-    fn of_template(template: &PathTemplate, pattern: &PathPattern) -> Self {
+    fn from_template(template: &PathTemplate, pattern: &PathPattern) -> Self {
         let catch_all = pattern.catch_all.as_ref().map(|rest| &*rest.0);
         let mut text = String::new();
         let mut has_catch_all = false;

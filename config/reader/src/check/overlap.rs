@@ -84,7 +84,9 @@ fn groups_of_same_shape(drafts: &[&RouteDraft]) -> Vec<Vec<usize>> {
         HashMap::with_capacity_and_hasher(drafts.len(), Default::default());
     let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (index, draft) in drafts.iter().enumerate() {
-        let first = *firsts.entry(PathShape::of(&draft.matcher)).or_insert(index);
+        let first = *firsts
+            .entry(PathShape::from_matcher(&draft.matcher))
+            .or_insert(index);
         if first != index {
             groups
                 .entry(first)
@@ -127,7 +129,7 @@ struct PathShape<'m> {
 }
 
 impl<'m> PathShape<'m> {
-    fn of(matcher: &'m RouteMatcher) -> Self {
+    fn from_matcher(matcher: &'m RouteMatcher) -> Self {
         let path = &matcher.path;
         Self {
             is_tunnel: matcher.tunnel.is_some(),
@@ -336,7 +338,9 @@ fn redirects_all_to_https(matcher: &RouteMatcher) -> bool {
 fn differ_in_case(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     !a.ignores_case
         && !b.ignores_case
-        && PathShape::of(a).literals().ne(PathShape::of(b).literals())
+        && PathShape::from_matcher(a)
+            .literals()
+            .ne(PathShape::from_matcher(b).literals())
 }
 
 /// Returns whether no request can match both routes, given the same host and path.

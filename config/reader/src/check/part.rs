@@ -124,7 +124,7 @@ impl Part {
             wanted_ids: tables
                 .route
                 .iter()
-                .map(|table| WantedId::of(table))
+                .map(|table| WantedId::from_table(table))
                 .collect(),
             route_tables: Some(tables.route),
             document: document.cloned(),

@@ -97,7 +97,7 @@ fn check_received_parts(table: &ProcessorTable, r: &mut ConfigReader<'_>) {
 }
 
 /// Checks and returns the processor names in `process` of a route that forwards to these services.
-pub(super) fn of_route(
+pub(super) fn for_route(
     route: &RouteTable,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,

@@ -232,7 +232,7 @@ fn complete(
     r: &mut ConfigReader<'_>,
 ) {
     transparency::apply(route, table, defaults, r);
-    Overrides::of(table, None).complete_services(route);
+    Overrides::new(table, None).complete_services(route);
     if !route.is_tunnel() {
         add_inner_routes(route, table, api, known, r);
     }

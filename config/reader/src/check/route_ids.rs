@@ -21,7 +21,7 @@ pub(super) enum WantedId {
 }
 
 impl WantedId {
-    pub(super) fn of(table: &RouteTable) -> Self {
+    pub(super) fn from_table(table: &RouteTable) -> Self {
         match (&table.id, &table.r#match) {
             (Some(id), _) => Self::Written(Spanned {
                 value: Arc::clone(&id.value.0),

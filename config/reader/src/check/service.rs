@@ -46,7 +46,7 @@ pub(super) fn service(
     let credentials = table
         .credentials
         .as_ref()
-        .and_then(|table| credentials::of_service(table, r));
+        .and_then(|table| credentials::for_service(table, r));
 
     let retry = retry(&table.retry, r);
     let pool = pool(&table.pool, r);

@@ -91,7 +91,7 @@ pub(super) fn restrict_paths(route: &mut Route, table: &RouteTable) {
 }
 
 /// Returns the relaxed settings that a listener applies for `transparent` routes.
-pub(super) fn of_listener(table: &ListenTable) -> TransparentListener {
+pub(super) fn for_listener(table: &ListenTable) -> TransparentListener {
     let is_written = table.meta.is_written("underscores_in_headers");
     let underscores = if is_written {
         table.underscores_in_headers.value

@@ -55,7 +55,7 @@ impl ConfigValue for BanCause {
         match node.value {
             DeValue::Integer(_) => Some(Self::Status(BoundedInt::<300, 499>::read(node, r)?.get())),
             DeValue::String(text) => {
-                let cause = text.parse().ok().and_then(Self::of_code);
+                let cause = text.parse().ok().and_then(Self::from_code);
                 if cause.is_none() {
                     let problem = r.problems.error(
                         codes::BAD_STATUS,

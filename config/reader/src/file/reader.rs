@@ -491,7 +491,7 @@ impl<'s> ConfigReader<'s> {
     }
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, error: &io::Error) -> Option<T> {
-        let is_in_vault = VaultSecret::of_path(path).is_some();
+        let is_in_vault = VaultSecret::from_path(path).is_some();
         let reason = if is_in_vault {
             error.to_string()
         } else {

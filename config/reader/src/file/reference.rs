@@ -48,7 +48,7 @@ impl Reference {
             (Some(name), None, None, None) => {
                 let default = self.default.as_ref();
                 (
-                    Expanded::of_variable(&name, default.map(|default| &*default.value), r),
+                    Expanded::from_variable(&name, default.map(|default| &*default.value), r),
                     default.filter(|it| !it.is_empty()).map(|it| it.at),
                 )
             }
@@ -56,7 +56,7 @@ impl Reference {
                 return variables::report_mixed(at, r);
             }
             (None, Some(text), None, None) => {
-                let expanded = Expanded::of_text(&text, r)?;
+                let expanded = Expanded::from_text(&text, r)?;
                 let default_at = expanded.has_default.then_some(text.at);
                 (Some(expanded), default_at)
             }

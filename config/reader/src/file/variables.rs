@@ -101,7 +101,7 @@ impl Expanded {
         }
     }
 
-    pub(super) fn of_variable(
+    pub(super) fn from_variable(
         name: &Spanned<Arc<str>>,
         default: Option<&str>,
         r: &mut ConfigReader<'_>,
@@ -135,7 +135,7 @@ impl Expanded {
         self.empty.is_empty().then_some(self)
     }
 
-    pub(super) fn of_text(text: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Self> {
+    pub(super) fn from_text(text: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let pieces =
             expansion::parse(text).map_or_else(|error| r.report(error, text.at, text), Some)?;
         let mut expanded = Self::new();
@@ -377,10 +377,10 @@ fn read_from_environment(
     let table = VariableTable::read(node, r).filter(|table| table.meta.is_valid())?;
     let expanded = match (&table.env, &table.default, &table.expand) {
         (Some(name), default, None) => {
-            Expanded::of_variable(name, default.as_ref().map(|default| &*default.0), r)?
+            Expanded::from_variable(name, default.as_ref().map(|default| &*default.0), r)?
                 .without_empty_variables(r)?
         }
-        (None, None, Some(text)) => Expanded::of_text(text, r)?,
+        (None, None, Some(text)) => Expanded::from_text(text, r)?,
         _ => return report_mixed(node.at, r),
     };
 

@@ -21,7 +21,7 @@ fn losses(old: &GatewayConfig, new: &GatewayConfig) -> [String; 2] {
     [diff.opened.join(", "), diff.weakened.join(", ")]
 }
 
-fn of_texts(old: &str, new: &str) -> [String; 2] {
+fn from_texts(old: &str, new: &str) -> [String; 2] {
     losses(
         &gateway(&declared_open(&format!("{SERVICE}{old}"))),
         &gateway(&declared_open(&format!("{SERVICE}{new}"))),
@@ -38,18 +38,18 @@ fn one_condition_is_not_the_equal_of_another() {
     ] {
         let rest = route("rest", "/**", of_rest);
         assert_eq!(
-            of_texts(&format!("{rest}{admin}"), &rest),
+            from_texts(&format!("{rest}{admin}"), &rest),
             [opened, ""],
             "{of_rest}"
         );
     }
 
     assert_eq!(
-        of_texts(&admin, &route("admin", "/admin/**", PAGING)),
+        from_texts(&admin, &route("admin", "/admin/**", PAGING)),
         ["admin", ""]
     );
     assert_eq!(
-        of_texts(&admin, &admin.replace("0.9", "0.8")),
+        from_texts(&admin, &admin.replace("0.9", "0.8")),
         ["", "admin in `require`"]
     );
 }
@@ -101,15 +101,15 @@ fn a_change_that_needs_no_flag_and_admits_more_callers_names_the_key() {
     ] {
         let [old, new] = [old, new].map(|keys| format!("{known}{}", route("a", "/**", keys)));
         assert_eq!(
-            of_texts(&old, &new),
+            from_texts(&old, &new),
             [String::new(), format!("a in `{key}`")]
         );
-        assert_eq!(of_texts(&new, &old), ["", ""], "{key}");
+        assert_eq!(from_texts(&new, &old), ["", ""], "{key}");
     }
 
     let guarded = format!("{known}{}", route("a", "/**", "process = 'firewall'"));
     assert_eq!(
-        of_texts(
+        from_texts(
             &guarded,
             &guarded.replace("firewall]", "firewall]\nmode = 'shadow'")
         ),
@@ -128,7 +128,7 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
     };
 
     assert_eq!(
-        of_texts(
+        from_texts(
             &open("/adm/x", "respond.status = 404"),
             &open("/adm/x", "service = 'up'")
         )[0],
@@ -136,7 +136,7 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
     );
 
     let elsewhere = open("a.test/**", "service = 'other'");
-    assert_eq!(of_texts(&known, &elsewhere), ["", ""]);
+    assert_eq!(from_texts(&known, &elsewhere), ["", ""]);
 
     for keys in [
         "service = 'up'",
@@ -145,12 +145,12 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
         "service = 'other'\noperations_by = 'body:a'\noperations.b.service = 'up'",
     ] {
         assert_eq!(
-            of_texts(&known, &open("a.test/**", keys))[0],
+            from_texts(&known, &open("a.test/**", keys))[0],
             "adm (by open)",
             "{keys}"
         );
         assert_eq!(
-            of_texts(&elsewhere, &open("a.test/**", keys)),
+            from_texts(&elsewhere, &open("a.test/**", keys)),
             ["", "adm (by open) in `allow`"],
             "{keys}"
         );
@@ -168,19 +168,19 @@ fn exempt_networks_open_a_route_as_an_allow_list_would() {
 
     let except = |networks: &str| with(&format!("{{ any = 'keys', except = [{networks}] }}"));
     assert_eq!(
-        of_texts(&with("'keys'"), &except("'10.0.0.0/8'")),
+        from_texts(&with("'keys'"), &except("'10.0.0.0/8'")),
         ["admin", ""]
     );
     assert_eq!(
-        of_texts(&except("'10.0.0.0/8'"), &except("'10.1.0.0/16'")),
+        from_texts(&except("'10.0.0.0/8'"), &except("'10.1.0.0/16'")),
         ["", ""]
     );
     assert_eq!(
-        of_texts(&except("'10.1.0.0/16'"), &except("'10.0.0.0/8'")),
+        from_texts(&except("'10.1.0.0/16'"), &except("'10.0.0.0/8'")),
         ["", "admin in `auth`"]
     );
     assert_eq!(
-        of_texts(&except("'10.0.0.0/8'"), &except("'0.0.0.0/0'")),
+        from_texts(&except("'10.0.0.0/8'"), &except("'0.0.0.0/0'")),
         ["admin", ""]
     );
 }
@@ -195,7 +195,7 @@ fn a_route_that_takes_some_paths_or_hosts_of_a_guarded_one_opens_it() {
     ] {
         let before = route("admin", guarded, OFFICE);
         assert_eq!(
-            !of_texts(&before, &format!("{before}{}", route("other", other, "")))[0].is_empty(),
+            !from_texts(&before, &format!("{before}{}", route("other", other, "")))[0].is_empty(),
             is_opened,
             "{guarded} {other}"
         );
@@ -224,12 +224,12 @@ fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
             "tools in `operations`",
         ),
     ] {
-        assert_eq!(of_texts(&closed, &tools(keys)), ["", weakened], "{keys}");
+        assert_eq!(from_texts(&closed, &tools(keys)), ["", weakened], "{keys}");
     }
 
     let rest = route("rest", "/**", "");
     assert_eq!(
-        of_texts(
+        from_texts(
             &(route("tools", "/mcp", "mcp = true\noperations.read = {}") + &rest),
             &rest
         ),
@@ -302,8 +302,11 @@ fn an_open_route_that_rewrites_to_a_protected_path_opens_it() {
         ("/logo", "path = '/admin/logo.png'", ""),
     ] {
         let new = old.clone() + &route("new", pattern, &format!("request.{rewrite}"));
-        assert_eq!(of_texts(&old, &new), [opened, ""], "{rewrite}");
-        assert_eq!(of_texts(&new, &format!("{new}max_body = '1KiB'")), ["", ""]);
+        assert_eq!(from_texts(&old, &new), [opened, ""], "{rewrite}");
+        assert_eq!(
+            from_texts(&new, &format!("{new}max_body = '1KiB'")),
+            ["", ""]
+        );
     }
 }
 
@@ -312,7 +315,7 @@ fn a_protected_route_that_stops_ignoring_case_opens_the_other_spellings() {
     let rest = route("rest", "/**", "");
     let admin = route("admin", "/admin/**", OFFICE);
     assert_eq!(
-        of_texts(
+        from_texts(
             &format!("{rest}{admin}path_case = 'ignore'"),
             &format!("{rest}{admin}")
         ),

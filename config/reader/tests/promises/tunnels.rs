@@ -2,7 +2,7 @@
 
 use crate::{Files, declared_open, document, kubernetes::served};
 use config::{GatewayConfig, ServiceName};
-use config_reader::{Assembler, LoadResult, diff_of_change, trespasses};
+use config_reader::{Assembler, LoadResult, diff_of_change, ownership_violations};
 use std::net::{IpAddr, SocketAddr};
 
 const BASE: &str = "
@@ -29,7 +29,7 @@ fn load(text: &str) -> LoadResult {
     Files::new(&[("shoal.toml", &format!("{BASE}{text}"))]).load("shoal.toml")
 }
 
-fn of_documents(main: &str, team: &str) -> LoadResult {
+fn for_documents(main: &str, team: &str) -> LoadResult {
     let named = |name, text| document(name, &[("a.toml", &format!("version = 1\n{text}"))]);
     Assembler::default().check_documents(&[named("main", main), named("team", team)])
 }
@@ -153,7 +153,7 @@ fn locks_hold_for_the_tunnel_of_a_team() {
         (office.to_string(), "allow = ['10.1.0.0/16']", true),
         (office.to_string(), "allow = []", false),
     ] {
-        let loaded = of_documents(&main, &(service.to_string() + &tunnel("db", own)));
+        let loaded = for_documents(&main, &(service.to_string() + &tunnel("db", own)));
         assert_eq!(
             loaded.gateway.is_some(),
             is_allowed,
@@ -168,7 +168,7 @@ fn the_tunnel_of_a_team_takes_no_host_and_no_listener_from_others() {
     let service = "[service.db]\nendpoints = ['tcp://127.0.0.1:5432']\n";
     let main = "[[route]]\nmatch = 'shop.test/a'\nlisten = ['main']\nrespond.body = ''\n";
     let with = |team: &str| {
-        of_documents(main, &format!("{service}{team}"))
+        for_documents(main, &format!("{service}{team}"))
             .gateway
             .expect("valid")
     };
@@ -180,7 +180,7 @@ fn the_tunnel_of_a_team_takes_no_host_and_no_listener_from_others() {
         (tunnel("main", "host = '*.test'"), false),
         (tunnel("db", ""), false),
     ] {
-        let found = trespasses(&with(""), &with(&team), &|name| name == "team");
+        let found = ownership_violations(&with(""), &with(&team), &|name| name == "team");
         assert_eq!(!found.is_empty(), is_refused, "{team}: {found:?}");
     }
 }
@@ -189,7 +189,7 @@ fn the_tunnel_of_a_team_takes_no_host_and_no_listener_from_others() {
 fn the_route_of_a_team_takes_no_name_from_the_wildcard_of_a_tunnel() {
     let main = "[service.db]\nendpoints = ['tcp://127.0.0.1:5432']\n".to_string()
         + &tunnel("main", "host = '*.apps.test'\npassthrough = true");
-    let with = |team: &str| of_documents(&main, team).gateway.expect("valid");
+    let with = |team: &str| for_documents(&main, team).gateway.expect("valid");
 
     for (host, is_refused) in [
         ("a.apps.test", true),
@@ -197,7 +197,7 @@ fn the_route_of_a_team_takes_no_name_from_the_wildcard_of_a_tunnel() {
         ("a.test", false),
     ] {
         let team = format!("[[route]]\nmatch = '{host}/a'\nrespond.body = ''");
-        let found = trespasses(&with(""), &with(&team), &|name| name == "team");
+        let found = ownership_violations(&with(""), &with(&team), &|name| name == "team");
         assert_eq!(!found.is_empty(), is_refused, "{host}: {found:?}");
     }
 }

@@ -119,7 +119,7 @@ impl ApiParameter {
             written.text("style"),
         ) {
             (Some((media_type, content)), _) => {
-                let is_json = BodyFormat::of_media_type(&BodyFormat::media_type(media_type))
+                let is_json = BodyFormat::from_media_type(&BodyFormat::media_type(media_type))
                     == Some(BodyFormat::Json);
                 (
                     if is_json {
@@ -184,7 +184,7 @@ impl ParameterPlace {
 impl ValueShape {
     /// Collects the types that a schema allows. `definition` returns the schema that a `$ref`
     /// names.
-    pub(super) fn of<'s>(
+    pub(super) fn new<'s>(
         schema: &'s Value,
         is_form: bool,
         definition: &impl Fn(&str) -> Option<&'s Value>,

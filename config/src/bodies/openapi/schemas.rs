@@ -123,7 +123,7 @@ impl<'f> SchemaCompiler<'f> {
             self.definitions[position].1 = Some(converted);
         }
 
-        let shape = Arc::new(ValueShape::of(&schema, is_form, &|reference| {
+        let shape = Arc::new(ValueShape::new(&schema, is_form, &|reference| {
             definitions.get(reference.strip_prefix(DEFINITIONS)?)
         }));
         if !definitions.is_empty() {
@@ -131,7 +131,7 @@ impl<'f> SchemaCompiler<'f> {
         }
 
         let compiled =
-            BodySchema::of_value(&schema, &self.patterns, &self.rules.formats, &self.looking)
+            BodySchema::from_value(&schema, &self.patterns, &self.rules.formats, &self.looking)
                 .map_err(|why| gaps.push(format!("invalid schema: {why}")));
         (
             CompiledSchema {
@@ -424,7 +424,7 @@ impl<'f> SchemaCompiler<'f> {
 
     fn is_usable(&mut self, pattern: &'f str) -> bool {
         let compiles = || {
-            BodySchema::of_value(
+            BodySchema::from_value(
                 &json!({ "pattern": strict_pattern(pattern) }),
                 &self.patterns,
                 &self.rules.formats,

@@ -40,7 +40,7 @@ static LOOKUPS: LazyLock<Regex> = LazyLock::new(|| {
         .expect("it is a pattern")
 });
 
-pub(super) fn of_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
+pub(super) fn from_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
     let message = format!(
         "invalid template: {}",
         error.detail().unwrap_or("syntax error")
@@ -244,7 +244,7 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
     // Only a mistake that a number and a string both cause is one of the template.
     with_values("\"\"")?;
 
-    Some(FileMistake::of_json(
+    Some(FileMistake::from_json(
         &error,
         "the template does not produce valid JSON",
         "fix the JSON syntax around the inserted values",

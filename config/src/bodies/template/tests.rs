@@ -1,7 +1,7 @@
 use super::*;
 
 fn compile(source: &str, content_type: &'static str) -> Result<BodyTemplate, Vec<FileMistake>> {
-    let format = BodyFormat::of_media_type(&BodyFormat::media_type(content_type));
+    let format = BodyFormat::from_media_type(&BodyFormat::media_type(content_type));
     let label = (
         HeaderValue::from_static(content_type),
         format.expect("a known type"),

@@ -66,7 +66,7 @@ impl<'a> Destination<'a> {
 impl Route {
     /// Returns the destinations of the route, without those of its versions and operations.
     pub fn own_destinations(&self) -> impl Iterator<Item = Destination<'_>> {
-        fn of_service(way: Way, service: &Arc<ServiceConfig>) -> Destination<'_> {
+        fn for_service(way: Way, service: &Arc<ServiceConfig>) -> Destination<'_> {
             Destination {
                 way,
                 name: &service.name,
@@ -84,11 +84,11 @@ impl Route {
 
         let shares = split
             .iter()
-            .map(|(service, weight)| of_service(Way::Share(*weight), service));
+            .map(|(service, weight)| for_service(Way::Share(*weight), service));
         let fallbacks = self
             .fallbacks()
             .iter()
-            .map(|fallback| of_service(Way::Fallback, &fallback.service));
+            .map(|fallback| for_service(Way::Fallback, &fallback.service));
 
         let mirrors = self
             .mirrors()

@@ -16,7 +16,7 @@ use std::{collections::HashMap, sync::Arc};
 pub struct IdentityHeaders(HashMap<ServiceName, Vec<HeaderName>>);
 
 impl IdentityHeaders {
-    pub fn of<'r>(
+    pub fn new<'r>(
         routes: impl Iterator<Item = &'r Arc<Route>>,
         services: &[Arc<ServiceConfig>],
     ) -> Self {

@@ -19,7 +19,7 @@ pub enum Server<'s> {
 }
 
 impl<'s> Server<'s> {
-    fn of(endpoint: &'s Endpoint) -> Self {
+    fn from_endpoint(endpoint: &'s Endpoint) -> Self {
         if let Some(path) = endpoint.socket() {
             return Self::Socket(path);
         }
@@ -43,7 +43,7 @@ fn normal_name(name: &str) -> String {
 impl ServiceConfig {
     /// Returns the servers of this service. The pods of a Service come with their port.
     pub fn servers(&self) -> impl Iterator<Item = (Server<'_>, Option<&KubernetesServicePort>)> {
-        let endpoints = self.endpoints.iter().map(Server::of);
+        let endpoints = self.endpoints.iter().map(Server::from_endpoint);
         let srv = self.discovery.srv.iter();
         let without_port = once(Server::Service(self.name.as_str()))
             .chain(endpoints)

@@ -24,7 +24,7 @@ pub(crate) struct PathExpression {
 const ANY_END: &str = ".*";
 
 /// Translates a regular expression of nginx, which searches the decoded path.
-pub(crate) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
+pub(crate) fn from_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
     let options = Options {
         ignores_case,
         end: ANY_END,
@@ -149,7 +149,7 @@ fn texts_of_element(first: char, rest: &mut &str) -> Option<Vec<String>> {
 
 /// Translates a regular expression of Kong, which matches the start of the encoded path. With
 /// `strips`, the remainder of the path becomes the capture `rest`.
-pub(super) fn of_kong(pattern: &str, strips: bool) -> PathExpression {
+pub(super) fn from_kong(pattern: &str, strips: bool) -> PathExpression {
     let options = Options {
         ignores_case: false,
         end: if strips { "/?(?<rest>.*)" } else { ANY_END },
@@ -587,7 +587,7 @@ mod tests {
         ] {
             let PathExpression {
                 paths, is_exact, ..
-            } = of_nginx(pattern, false);
+            } = from_nginx(pattern, false);
             assert_eq!(
                 format!(
                     "{}{} {}",

@@ -65,7 +65,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn of(table: &Table) -> Self {
+    fn from_table(table: &Table) -> Self {
         let headers = table.get("headers").and_then(Value::as_object);
         let query = table.get("query").and_then(Value::as_object);
         Self {
@@ -574,7 +574,7 @@ impl<'a> Route<'a> {
         Self {
             rule,
             entries,
-            conditions: Conditions::of(&rule.table),
+            conditions: Conditions::from_table(&rule.table),
             has_regex: !match_expresses_paths || needs_regex_for_rest,
             can_capture,
             priority: 0,

@@ -107,13 +107,13 @@ impl Output {
     /// Adds a `[KIND.NAME]` table to the converted configuration, unless there is one with these
     /// keys already, and returns its name.
     pub(super) fn define(&mut self, kind: &'static str, wanted: &str, keys: Keys) -> String {
-        self.define_apart(kind, wanted, 0, keys)
+        self.define_separately(kind, wanted, 0, keys)
     }
 
     /// Adds a `[KIND.NAME]` table to the converted configuration and returns its name. An existing
     /// table with the same keys is reused only if it has the same `serial`, so that equal limits
     /// can be kept separate.
-    pub(super) fn define_apart(
+    pub(super) fn define_separately(
         &mut self,
         kind: &'static str,
         wanted: &str,

@@ -78,7 +78,7 @@ impl Paths {
     }
 
     /// Whether none of these paths is in `other`. False if that is not known.
-    pub(super) fn is_apart_from(&self, other: &Self) -> bool {
+    pub(super) fn is_disjoint_from(&self, other: &Self) -> bool {
         matches!(self.common(other), Common::None)
     }
 
@@ -224,14 +224,14 @@ fn path_bytes() -> impl Iterator<Item = u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::convert::expression::of_nginx;
+    use crate::convert::expression::from_nginx;
 
     #[test]
     fn common_paths_are_one_of_both_sets_or_an_expression_below_a_prefix() {
         let paths = |text: &str| {
             text.strip_prefix('~').map_or_else(
                 || Paths::prefix(text),
-                |pattern| of_nginx(pattern, false).paths,
+                |pattern| from_nginx(pattern, false).paths,
             )
         };
 

@@ -32,7 +32,11 @@ const EVENT_MESSAGE_MAX: usize = 1_024;
 
 impl Translator {
     /// Returns the statuses, Services and Events that should exist in Kubernetes, as JSON.
-    pub fn wishes(&self, store: &ObjectStore, host: &dyn ObjectHost) -> Vec<(ObjectKey, Arc<str>)> {
+    pub fn desired_states(
+        &self,
+        store: &ObjectStore,
+        host: &dyn ObjectHost,
+    ) -> Vec<(ObjectKey, Arc<str>)> {
         let Some(config) = self.objects_config() else {
             return Vec::new();
         };

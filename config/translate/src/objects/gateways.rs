@@ -235,7 +235,7 @@ impl<'c> Resolver<'_, 'c> {
         sets: &[ListenerSet<'_>],
     ) {
         let key = &gateway.key;
-        let facts = Arc::new(GatewayFacts::of(key, spec, self.cx));
+        let facts = Arc::new(GatewayFacts::new(key, spec, self.cx));
         let namespaces = &self.settings.namespaces;
         let is_allowed = namespaces.is_empty() || namespaces.contains(&key.namespace);
         let refused = if is_allowed {
@@ -425,9 +425,9 @@ impl<'c> Resolver<'_, 'c> {
                 .with("match", format!("{host}/**"))
                 .with("listen", [listeners[0].socket_name(gateway)])
                 .with("priority", LAST_PRIORITY);
-            let route = RouteDraft::of_table(table).refusing(RouteRefusal::NoRoute);
+            let route = RouteDraft::from_table(table).refusing(RouteRefusal::NoRoute);
 
-            if let Ok(part) = PartDraft::of_routes(vec![route]).build(gateway, self.cx) {
+            if let Ok(part) = PartDraft::for_routes(vec![route]).build(gateway, self.cx) {
                 self.result.parts.push(part);
             }
         }
@@ -462,7 +462,7 @@ impl<'c> Resolver<'_, 'c> {
 
         // Passing through saves the handshake of a connection that is closed anyway.
         let tunnel = RouteDraft::tunnel(id, &sockets, hostname, listener.is_tls);
-        let draft = PartDraft::of_routes(vec![tunnel.refusing(RouteRefusal::NoRoute)]);
+        let draft = PartDraft::for_routes(vec![tunnel.refusing(RouteRefusal::NoRoute)]);
         if let Ok(part) = draft.build(gateway, self.cx) {
             self.result.parts.push(part);
         }
@@ -645,7 +645,7 @@ fn socket_tls(listeners: &[&Listener]) -> ListenerTls {
     ListenerTls {
         client_auth,
         client_ca,
-        ..ListenerTls::of_objects(HostCertificates {
+        ..ListenerTls::for_objects(HostCertificates {
             hosts,
             share_connections: false,
         })
@@ -663,7 +663,7 @@ pub(super) fn host_pattern(host: &str) -> HostPattern {
 }
 
 impl GatewayFacts {
-    fn of(key: &ObjectKey, spec: &GatewaySpec, cx: &Context<'_>) -> Self {
+    fn new(key: &ObjectKey, spec: &GatewaySpec, cx: &Context<'_>) -> Self {
         let settings = match &spec.infrastructure.parameters_ref {
             Some(reference) => checked_settings(key, reference, cx)
                 .map(Some)
@@ -720,7 +720,7 @@ fn checked_settings(
         .with("service", "any");
     table.overlay(&settings.keys);
 
-    let mut part = PartDraft::of_routes(vec![RouteDraft::of_table(table)]);
+    let mut part = PartDraft::for_routes(vec![RouteDraft::from_table(table)]);
 
     let service = Table::default().with("endpoints", ["http://any.invalid"]);
     part.services.insert(

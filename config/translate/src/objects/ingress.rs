@@ -125,7 +125,7 @@ pub(super) fn translate(
         cx.note(Reason::Closed, problem.message);
     }
 
-    let annotations = Annotations::of(&ingress);
+    let annotations = Annotations::from_ingress(&ingress);
     if annotations.is_on("canary") {
         canary::report(key, &ingress, cx);
         return Some(Outcome::default());
@@ -373,7 +373,7 @@ impl IngressTranslation<'_, '_> {
         path: &IngressPath,
         snippet_error: Option<MatchError>,
     ) {
-        let mut path_match = PathMatch::of(path, host.name, host.facts.is_regex, self.cx);
+        let mut path_match = PathMatch::new(path, host.name, host.facts.is_regex, self.cx);
         if let Some(why) = snippet_error {
             path_match.problem = Some(why);
         }
@@ -396,7 +396,7 @@ impl IngressTranslation<'_, '_> {
         path: &IngressPath,
         lists: &[RuleList],
     ) {
-        let whole_path = PathMatch::of(path, host.name, host.facts.is_regex, self.cx);
+        let whole_path = PathMatch::new(path, host.name, host.facts.is_regex, self.cx);
         let rules = all_rules(lists);
         for (number, &ListedRule { rule, is_tls }) in rules.iter().enumerate() {
             let is_last = number + 1 == rules.len();
@@ -451,7 +451,7 @@ impl IngressTranslation<'_, '_> {
 
             // The first rule that matches wins, so it gets the highest priority.
             let priority = rules.len() - number;
-            let path_match = PathMatch::of_rule(host.name, rule, priority);
+            let path_match = PathMatch::from_rule(host.name, rule, priority);
             let Some(path_match) = self.on_listeners(path_match, is_tls) else {
                 continue;
             };
@@ -538,7 +538,7 @@ impl IngressTranslation<'_, '_> {
         }
 
         for route in routes {
-            match PartDraft::of_routes(vec![route]).build(self.key, self.cx) {
+            match PartDraft::for_routes(vec![route]).build(self.key, self.cx) {
                 Ok(part) => self.outcome.parts.push(part),
                 Err(why) => self.cx.note(Reason::NoEffect, why.to_string()),
             }

@@ -188,7 +188,7 @@ impl Accumulator<'_> {
         objects: &'o mut [Translated],
         mut tenants: Tenants<'_>,
     ) -> Vec<&'o HostCertificate> {
-        let protected = ProtectedPorts::of(objects);
+        let protected = ProtectedPorts::from_objects(objects);
         let mut certificates = Vec::new();
         for object in objects {
             let Some(outcome) = &object.outcome else {

@@ -117,7 +117,7 @@ impl Object {
         Self {
             older_api_version,
             body: Arc::new(Body {
-                key: ObjectKey::of(kind, object),
+                key: ObjectKey::from_kind(kind, object),
                 uid,
                 generation,
                 created,

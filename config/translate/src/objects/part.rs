@@ -120,7 +120,7 @@ impl PartRest {
 }
 
 impl RouteDraft {
-    pub(super) fn of_table(table: Table) -> Self {
+    pub(super) fn from_table(table: Table) -> Self {
         Self {
             table,
             ..Self::default()
@@ -139,7 +139,7 @@ impl RouteDraft {
 
         Self {
             is_tunnel: true,
-            ..Self::of_table(table)
+            ..Self::from_table(table)
         }
     }
 
@@ -173,7 +173,7 @@ impl RouteDraft {
 }
 
 impl PartDraft {
-    pub(super) fn of_routes(routes: Vec<RouteDraft>) -> Self {
+    pub(super) fn for_routes(routes: Vec<RouteDraft>) -> Self {
         Self {
             routes,
             ..Self::default()
@@ -436,7 +436,7 @@ pub(super) fn build_refusing(
 
     let mut built = RefusingParts::default();
     for route in routes {
-        match PartDraft::of_routes(vec![route.refusing(refusal.clone())]).build(owner, cx) {
+        match PartDraft::for_routes(vec![route.refusing(refusal.clone())]).build(owner, cx) {
             Ok(part) => built.parts.push(part),
             Err(why) => built.match_error = Some(why),
         }

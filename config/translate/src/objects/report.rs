@@ -221,12 +221,12 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
     let objects = objects_of(documents);
     let keys: BTreeSet<ObjectKey> = objects
         .iter()
-        .map(|(kind, object)| ObjectKey::of(*kind, object))
+        .map(|(kind, object)| ObjectKey::from_kind(*kind, object))
         .collect();
 
     let mut store = ObjectStore::default();
     for (kind, object) in objects {
-        let key = ObjectKey::of(kind, object);
+        let key = ObjectKey::from_kind(kind, object);
         let is_complete =
             is_dns_name(&key.name) && is_dns_name(&key.namespace) && object["spec"].is_object();
         if defines_routing(kind) && !is_complete {

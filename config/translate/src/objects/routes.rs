@@ -445,7 +445,7 @@ fn socket_groups<'a>(parents: &Parents<'a>, rules: &[Rule]) -> Vec<SocketGroup<'
         });
         match alike {
             Some(group) if !redirects => group.sockets.push(name.into()),
-            _ => groups.push(SocketGroup::of_socket(socket, served)),
+            _ => groups.push(SocketGroup::from_socket(socket, served)),
         }
     }
 
@@ -468,7 +468,7 @@ fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<Socket<'a>, S
             continue;
         };
 
-        let socket = (socket, TunnelTls::of(listener));
+        let socket = (socket, TunnelTls::from_listener(listener));
         let served = by_socket.entry(socket).or_insert_with(|| SocketHosts {
             gateway: attachment.gateway,
             port: listener.port,
@@ -487,7 +487,7 @@ fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<Socket<'a>, S
 
 impl TunnelTls {
     /// Returns the default for a listener of HTTP, so that its routes are shared between sockets.
-    fn of(listener: &Listener) -> Self {
+    fn from_listener(listener: &Listener) -> Self {
         let has_tunnels = listener.tunnel_kind().is_some();
         Self {
             is_passthrough: listener.is_passthrough,
@@ -497,7 +497,7 @@ impl TunnelTls {
 }
 
 impl<'a> SocketGroup<'a> {
-    fn of_socket((name, tunnel_tls): Socket<'_>, served: SocketHosts<'a>) -> Self {
+    fn from_socket((name, tunnel_tls): Socket<'_>, served: SocketHosts<'a>) -> Self {
         Self {
             gateway: served.gateway,
             sockets: vec![name.into()],

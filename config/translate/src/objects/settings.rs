@@ -101,7 +101,7 @@ enum EntryRole {
 }
 
 impl EntryRole {
-    fn of(entry: &Entry) -> Self {
+    fn from_entry(entry: &Entry) -> Self {
         let is_auth_or_limit = matches!(entry.top_key(), "auth" | "limit");
         match &entry.path[..] {
             [kind, name, inner_path @ ..] if is_auth_or_limit && !inner_path.is_empty() => {
@@ -139,7 +139,7 @@ impl Settings {
         for mut entry in entries(&map, content)? {
             check_key(entry.top_key(), referrer.kind).map_err(|why| entry_error(&entry, why))?;
 
-            let role = EntryRole::of(&entry);
+            let role = EntryRole::from_entry(&entry);
             let is_definition = matches!(role, EntryRole::Definition { .. });
             settings
                 .resolve_files(&mut entry.value, &map, is_definition, cx)

@@ -360,7 +360,7 @@ impl ObjectStore {
 
     /// Restores a store from a saved copy. Returns `None` if the copy is damaged or from a later
     /// release.
-    pub fn of_copy(copy: &[u8]) -> Option<Self> {
+    pub fn from_copy(copy: &[u8]) -> Option<Self> {
         let saved: SavedObjects = serde_json::from_slice(copy).ok()?;
         if saved.format != FORMAT {
             return None;

@@ -16,7 +16,7 @@ type ServicePort = (ObjectKey, u16);
 pub(super) struct ProtectedPorts(HashMap<ServicePort, ObjectKey>);
 
 impl ProtectedPorts {
-    pub(super) fn of(objects: &[Translated]) -> Self {
+    pub(super) fn from_objects(objects: &[Translated]) -> Self {
         let mut ports = HashMap::new();
         if !objects
             .iter()

@@ -187,7 +187,7 @@ impl Progress {
 
 impl WritePlan {
     /// Replaces the desired state of all objects. Of two entries for one object, the first counts.
-    pub fn set_wishes(&mut self, states: Vec<(ObjectKey, Arc<str>)>) {
+    pub fn set_desired_states(&mut self, states: Vec<(ObjectKey, Arc<str>)>) {
         let mut earlier: HashMap<ObjectKey, Progress> =
             std::mem::take(&mut self.objects).into_iter().collect();
         self.positions = HashMap::with_capacity(states.len());

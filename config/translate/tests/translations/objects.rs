@@ -163,7 +163,7 @@ impl Site {
     fn put(&mut self, mut object: Value) {
         let kind =
             ObjectKind::named(object["kind"].as_str().expect("a kind")).expect("a known kind");
-        let key = ObjectKey::of(kind, &object);
+        let key = ObjectKey::from_kind(kind, &object);
         self.version += 1;
 
         let now = json!(
@@ -241,9 +241,9 @@ impl Site {
     fn served(&mut self) -> Arc<GatewayConfig> {
         self.translator
             .translate(&self.store, (&self.base, true), &self.host, self.now);
-        for (key, wish) in self.translator.wishes(&self.store, &self.host) {
+        for (key, desired) in self.translator.desired_states(&self.store, &self.host) {
             if key.kind == ObjectKind::Service && !self.objects.contains_key(&key) {
-                let mut service: Value = serde_json::from_str(&wish).expect("JSON");
+                let mut service: Value = serde_json::from_str(&desired).expect("JSON");
                 service["kind"] = "Service".into();
                 service["metadata"]["name"] = (*key.name).into();
                 service["metadata"]["namespace"] = (*key.namespace).into();
@@ -251,7 +251,7 @@ impl Site {
                     json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } });
                 self.put(service);
             } else if key.kind == ObjectKind::ConfigMap {
-                let mut record: Value = serde_json::from_str(&wish).expect("JSON");
+                let mut record: Value = serde_json::from_str(&desired).expect("JSON");
                 record["kind"] = "ConfigMap".into();
                 record["metadata"]["namespace"] = (*key.namespace).into();
                 self.put(record);
@@ -365,13 +365,13 @@ impl Site {
     /// The status that an object should have.
     fn status(&mut self, object: &str) -> Value {
         self.served();
-        let wish = self
+        let desired = self
             .translator
-            .wishes(&self.store, &self.host)
+            .desired_states(&self.store, &self.host)
             .into_iter()
             .find(|(own, _)| *own == key(object));
-        wish.map_or(Value::Null, |(_, wish)| {
-            serde_json::from_str(&wish).expect("JSON")
+        desired.map_or(Value::Null, |(_, desired)| {
+            serde_json::from_str(&desired).expect("JSON")
         })
     }
 

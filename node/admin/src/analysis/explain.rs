@@ -317,7 +317,7 @@ impl ExplainContext<'_> {
         if let Some(Ok(admitted)) = &decision {
             trace
                 .rules
-                .extend(ExplainedRule::of_lookups(&admitted.live_route.route));
+                .extend(ExplainedRule::from_lookups(&admitted.live_route.route));
 
             let processors = admitted
                 .live_route
@@ -327,7 +327,7 @@ impl ExplainContext<'_> {
                 .filter_map(|name| self.snapshot.gateway.processor(name));
             trace
                 .rules
-                .extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
+                .extend(processors.map(|processor| ExplainedRule::from_processor(processor)));
         }
 
         let (mut service, mut head, mut hint) = (None, None, None);
@@ -351,13 +351,13 @@ impl ExplainContext<'_> {
                     body: &prospect,
                 };
                 if !is_connection {
-                    head = Some(head::of(admitted, target, &parsed.parts, &inputs));
-                    hint = upstream.and_then(|upstream| hints::of_call(&sent, &upstream.target));
+                    head = Some(head::explain(admitted, target, &parsed.parts, &inputs));
+                    hint = upstream.and_then(|upstream| hints::for_call(&sent, &upstream.target));
                 }
                 service = Some(chosen);
             }
             Some(Err(EarlyAnswer::Rejected(why))) => {
-                hint = hints::of_rejection(
+                hint = hints::from_rejection(
                     why,
                     trace.route.as_ref().map(|live| &*live.route),
                     &settings.listener,
@@ -391,7 +391,7 @@ impl ExplainContext<'_> {
                     own.route
                         .mirrors()
                         .iter()
-                        .map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)),
+                        .map(|mirror| ExplainedRule::from_mirror(mirror, route, method, why_not)),
                 );
 
                 let skipped = parsed
@@ -402,7 +402,7 @@ impl ExplainContext<'_> {
 
                 let fallbacks = own.fallbacks().enumerate();
                 trace.rules.extend(fallbacks.map(|(at, it)| {
-                    ExplainedRule::of_fallback(
+                    ExplainedRule::from_fallback(
                         &it.config,
                         route,
                         skipped.get(at).map(|(_, why)| *why),
@@ -416,7 +416,7 @@ impl ExplainContext<'_> {
         let pages = route.map_or(self.snapshot.routing_table().default_errors(), |route| {
             route.errors.as_ref()
         });
-        let answer = answer::of(decision.as_ref(), route, pages.map(|pages| &**pages));
+        let answer = answer::explain(decision.as_ref(), route, pages.map(|pages| &**pages));
 
         let missing = matches!(
             decision,
@@ -463,7 +463,7 @@ impl ExplainContext<'_> {
             body: trace
                 .route
                 .as_ref()
-                .and_then(|live| ExplainedBody::of(&live.route, prospect, errors)),
+                .and_then(|live| ExplainedBody::new(&live.route, prospect, errors)),
             config: self.snapshot.gateway.revision.to_string(),
             node: self.snapshot.gateway.node.name.to_string(),
             elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX),
@@ -598,7 +598,7 @@ impl ExplainContext<'_> {
             endpoint: picked.map(|index| endpoints.located[index].name()),
             endpoints: endpoints.located.len(),
             left_out: reports
-                .filter_map(ExcludedEndpoint::of)
+                .filter_map(ExcludedEndpoint::from_report)
                 .take(OTHERS_MAX)
                 .collect(),
             panic: endpoints.balancer.shares().any_panicking(),
@@ -611,7 +611,7 @@ impl ExplainContext<'_> {
                 )
             },
             method: (*method != parts.method).then(|| method.to_string()),
-            queue: data_plane::request::features::queueing::of(live, &parts.headers)
+            queue: data_plane::request::features::queueing::enqueue_settings(live, &parts.headers)
                 .map(|enqueue| enqueue.queue.name.to_string()),
             buffers_upload: !parts.method.is_safe()
                 && data_plane::request::prepare::uploads::is_buffered(
@@ -721,7 +721,11 @@ impl ExplainContext<'_> {
 
 impl ExplainedRule {
     /// `skipped` is why the service before the fallback is not asked.
-    fn of_fallback(fallback: &config::Fallback, route: &Route, skipped: Option<Obstacle>) -> Self {
+    fn from_fallback(
+        fallback: &config::Fallback,
+        route: &Route,
+        skipped: Option<Obstacle>,
+    ) -> Self {
         let statuses = fallback
             .statuses
             .as_ref()
@@ -764,7 +768,7 @@ impl ExplainedRule {
         }
     }
 
-    fn of_mirror(
+    fn from_mirror(
         mirror: &config::Mirror,
         route: &Route,
         method: &http::Method,
@@ -800,7 +804,7 @@ impl ExplainedRule {
     }
 
     /// Lists a route's lookups, which `explain` does not send, and the conditions that read them.
-    fn of_lookups(route: &Route) -> impl Iterator<Item = Self> {
+    fn from_lookups(route: &Route) -> impl Iterator<Item = Self> {
         let lookups = route.lookups().iter().map(|lookup| {
             let mut reason = format!("GET {} at service `{}`", lookup.path, lookup.service);
             if !lookup.needs.is_empty() {
@@ -829,7 +833,7 @@ impl ExplainedRule {
         }))
     }
 
-    fn of_processor(config: &config::ProcessorConfig) -> Self {
+    fn from_processor(config: &config::ProcessorConfig) -> Self {
         let may = if config.is_shadow() {
             "runs in shadow mode"
         } else {
@@ -849,7 +853,7 @@ impl ExplainedRule {
 }
 
 impl ExcludedEndpoint {
-    fn of(report: EndpointReport) -> Option<Self> {
+    fn from_report(report: EndpointReport) -> Option<Self> {
         if matches!(
             report.verdict,
             HealthVerdict::Healthy | HealthVerdict::HalfOpen

@@ -66,7 +66,7 @@ fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> Impac
         .rev();
 
     let schemas = checks::Schemas::default();
-    ImpactReport::of(
+    ImpactReport::from_requests(
         requests
             .filter_map(|request| comparison::compare(&request, (&before, &after), &schemas, now)),
     )

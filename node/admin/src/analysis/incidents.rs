@@ -151,7 +151,7 @@ fn reason_of(group: &[Member<'_>]) -> Reason {
     Reason {
         status: of_callers.and_then(|reason| reason.status),
         code: of_callers.and_then(|reason| reason.code.clone()),
-        ..Reason::of_text(group[0].problem.one_cause())
+        ..Reason::from_text(group[0].problem.one_cause())
     }
 }
 

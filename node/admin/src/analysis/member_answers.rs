@@ -12,12 +12,7 @@ pub(crate) fn read_answers<P: DeserializeOwned>(
 ) -> (Vec<(Arc<str>, P)>, Vec<SilentMember>) {
     let mut replies = Vec::new();
     let mut silent = Vec::new();
-    for MemberAnswer {
-        member,
-        page: reply,
-        ..
-    } in answers
-    {
+    for MemberAnswer { member, reply, .. } in answers {
         match reply.and_then(|reply| {
             serde_json::from_value(reply).map_err(|error| error.to_string().into())
         }) {

@@ -125,7 +125,7 @@ pub fn update_metrics(node: &Node) {
         .set(f64::from(u8::from(
             node.records
                 .last_error()
-                .is_some_and(|trouble| trouble != StoreError::NoStateDir),
+                .is_some_and(|error| error != StoreError::NoStateDir),
         )));
 
     node.telemetry
@@ -464,5 +464,5 @@ pub(crate) fn update_usage_metrics(node: &Node) {
         .raise_to(status.counted_together);
     metrics
         .gauge(&USAGE_TROUBLE, &[])
-        .set(u8::from(status.trouble.is_some()).into());
+        .set(u8::from(status.last_error.is_some()).into());
 }

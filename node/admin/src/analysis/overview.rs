@@ -152,7 +152,7 @@ fn services(snapshot: &Snapshot, now: Instant) -> OverviewServices {
     let all: Vec<_> = snapshot
         .services
         .iter()
-        .map(|live| (live, EndpointCounts::of(live, now)))
+        .map(|live| (live, EndpointCounts::new(live, now)))
         .collect();
     let troubled: Vec<_> = all
         .iter()

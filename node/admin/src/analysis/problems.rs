@@ -16,7 +16,7 @@ mod queues;
 mod requests;
 mod services;
 
-use self::changes::Trouble;
+use self::changes::Symptom;
 use super::watch::rounded;
 use crate::node::Node;
 use actors::runtime::inspect::ActorState;
@@ -92,7 +92,7 @@ pub(crate) fn check_problems(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOu
     let tallies = node.telemetry.problems.requests.all(now);
 
     let mut found = FoundProblems::default();
-    of_process(node, name, &mut last, &mut found);
+    for_process(node, name, &mut last, &mut found);
     backups::report(node, name, &mut found);
     if let Some(cluster_node) = &node.cluster_node {
         cluster_node.report_problems(&mut found);
@@ -140,7 +140,7 @@ fn unverifiable_keys(node: &Node, last: &mut LastCheck) -> usize {
     last.unverifiable_keys.insert(known).0
 }
 
-fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundProblems) {
+fn for_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundProblems) {
     let is_changing = !node.status.is_started() || node.status.drain.is_announced();
     if let Some(obstacle) = node.status.obstacles().next() {
         found.add(
@@ -175,7 +175,10 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
         );
     }
 
-    let of_store = node.node_store.as_ref().and_then(|store| store.trouble());
+    let of_store = node
+        .node_store
+        .as_ref()
+        .and_then(|store| store.last_error());
     let of_stores = node
         .records
         .last_error()
@@ -185,7 +188,7 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
 
     for cause in of_stores
         .map(|error| error.to_string())
-        .chain(node.usage.status().trouble)
+        .chain(node.usage.status().last_error)
     {
         found.add(ProblemKind::DiskFailing, name, cause);
     }
@@ -292,13 +295,13 @@ pub(crate) fn own_problem(problem: CurrentProblem, node: &Node) -> NodeProblem {
     let change = match (&service, kind.subject_kind()) {
         _ if kind.facts().severity == Severity::Note => None,
         (Some(service), _) => {
-            Trouble::new(SubjectKind::Service, service, problem.lasts).possible_cause(node)
+            Symptom::new(SubjectKind::Service, service, problem.lasts).possible_cause(node)
         }
         (None, Some(_)) if kind == ProblemKind::RouteUnreached => {
-            changes::of_routes(node, wall - problem.lasts, UNREACHED_WITHIN)
+            changes::for_routes(node, wall - problem.lasts, UNREACHED_WITHIN)
         }
         (None, Some(subject_kind)) => {
-            Trouble::new(subject_kind, subject, problem.lasts).possible_cause(node)
+            Symptom::new(subject_kind, subject, problem.lasts).possible_cause(node)
         }
         (None, None) => None,
     };

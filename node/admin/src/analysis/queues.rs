@@ -42,7 +42,7 @@ pub(crate) fn reports(node: &Node) -> Vec<QueueReport> {
             delivery,
             broker,
             last_error,
-            books,
+            counters,
             lost_at,
             left_in_redis,
             ..
@@ -78,7 +78,9 @@ pub(crate) fn reports(node: &Node) -> Vec<QueueReport> {
             .into_iter()
             .chain(left_in_redis.map(|counts| left(counts, true)));
 
-        if config.is_none() && (!queue.has_files() || is_open && waiting + dead + books.lost == 0) {
+        if config.is_none()
+            && (!queue.has_files() || is_open && waiting + dead + counters.lost == 0)
+        {
             reports.extend(earlier.map(|report| QueueReport { progress, ..report }));
             continue;
         }
@@ -123,7 +125,7 @@ pub(crate) fn reports(node: &Node) -> Vec<QueueReport> {
             }),
             last_error_ago_ms: last_error.as_ref().map(|(time, _)| ago(*time)),
             last_error: last_error.map(|(_, text)| text),
-            books: (is_open && broker.is_none()).then_some(books),
+            counters: (is_open && broker.is_none()).then_some(counters),
             has_lost: lost_at.is_some(),
             progress,
             is_final,
@@ -190,7 +192,9 @@ pub(crate) fn update_metrics(node: &Node) {
     type Reading = fn(&QueueReport) -> Option<f64>;
 
     let families: [(_, Reading); 8] = [
-        (&QUEUE_LOST, |it| it.books.map(|books| books.lost as f64)),
+        (&QUEUE_LOST, |it| {
+            it.counters.map(|counters| counters.lost as f64)
+        }),
         (&QUEUE_PAUSED, |it| {
             Some(u8::from(it.state == "paused").into())
         }),

@@ -26,7 +26,7 @@ pub(crate) struct EndpointCounts {
 }
 
 impl EndpointCounts {
-    pub(crate) fn of(live: &LiveService, now: Instant) -> Self {
+    pub(crate) fn new(live: &LiveService, now: Instant) -> Self {
         let (endpoints, report) = (live.endpoints.load(), live.state.report(now));
         let with_upstreams = endpoints.located.iter().zip(&endpoints.upstreams);
         let unconnected: HashSet<_> = with_upstreams

@@ -8,7 +8,7 @@ pub(crate) struct EntityTag(String);
 
 impl EntityTag {
     /// Computes an `ETag` with 128-bit FNV-1a. It detects changes, and is not cryptographic.
-    pub(crate) fn of(content: &[u8]) -> Self {
+    pub(crate) fn from_content(content: &[u8]) -> Self {
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
@@ -59,16 +59,19 @@ mod tests {
     #[test]
     fn the_hash_is_the_published_one() {
         // From the test vectors of the FNV draft: the empty input and "a".
-        assert_eq!(EntityTag::of(b"").0, "\"6c62272e07bb014262b821756295c58d\"");
         assert_eq!(
-            EntityTag::of(b"a").0,
+            EntityTag::from_content(b"").0,
+            "\"6c62272e07bb014262b821756295c58d\""
+        );
+        assert_eq!(
+            EntityTag::from_content(b"a").0,
             "\"d228cb696f1a8caf78912b704e4a8964\""
         );
     }
 
     #[test]
     fn a_caller_may_know_several_tags() {
-        let tag = EntityTag::of(b"a");
+        let tag = EntityTag::from_content(b"a");
         for (known, expected) in [
             ("\"d228cb696f1a8caf78912b704e4a8964\"", true),
             ("\"x\", W/\"d228cb696f1a8caf78912b704e4a8964\"", true),

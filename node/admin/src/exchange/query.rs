@@ -120,7 +120,7 @@ impl PageRequest {
 }
 
 impl<'a> AdminQuery<'a> {
-    pub(crate) fn of(uri: &'a Uri) -> Self {
+    pub(crate) fn from_uri(uri: &'a Uri) -> Self {
         Self(uri.query().unwrap_or(""))
     }
 
@@ -299,7 +299,7 @@ impl<'a> AdminQuery<'a> {
                 EventKind::VARIANTS.join(", ")
             ))
         };
-        let kind = kind.map(|kind| EventKind::of(&kind).ok_or_else(unknown_kind));
+        let kind = kind.map(|kind| EventKind::from_name(&kind).ok_or_else(unknown_kind));
         let since = since
             .map(|since| config::parse_duration(&since))
             .transpose();

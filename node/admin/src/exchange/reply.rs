@@ -122,7 +122,7 @@ impl<T> Reply<T> {
 
     /// Requests an admin API path from every cluster member, and merges the responses into one
     /// reply.
-    pub(crate) fn of_all_members(
+    pub(crate) fn for_all_members(
         path: impl Into<String>,
         query: String,
         merge: impl FnOnce(Vec<MemberAnswer>) -> T + Send + 'static,
@@ -199,13 +199,13 @@ impl ReplyContext {
         let own = self
             .own_api
             .clone()
-            .page(path.to_string(), query.to_string(), self.request_id.clone())
+            .handle(path.to_string(), query.to_string(), self.request_id.clone())
             .await;
         let name = node.snapshot.load().gateway.node.name.clone();
         let page = serde_json::from_slice(own.body()).map_err(|error| error.to_string());
         let mut answers = vec![MemberAnswer {
             member: name,
-            page: page.map_err(api::NoAnswer::Other),
+            reply: page.map_err(api::NoAnswer::Other),
             waited: asked..node.world.wall_time(),
         }];
 

@@ -60,7 +60,7 @@ impl<'a> AdminRequest<'a> {
             console: &state.console,
             overview: &state.overview,
             acknowledgements: &state.acknowledgements,
-            query: AdminQuery::of(&head.uri),
+            query: AdminQuery::from_uri(&head.uri),
             operator,
             now,
         }
@@ -141,7 +141,7 @@ impl AdminRequest<'_> {
     /// The content with its `ETag`, or 304 if the caller has it already.
     pub(crate) fn response_with_etag(&self, content: &impl Serialize) -> Response<Bytes> {
         let body = json_body(content);
-        let tag = EntityTag::of(&body);
+        let tag = EntityTag::from_content(&body);
         self.tagged_response(json_response(body), &tag)
     }
 

@@ -133,8 +133,8 @@ impl AdminRequest<'_> {
             return Err(AdminError::DrillsDisabled);
         }
 
-        let order =
-            DrillCommand::of(&self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
+        let order = DrillCommand::from_body(&self.json()?)
+            .map_err(|detail| AdminError::InvalidBody { detail })?;
         let slot = self.slot(&order.actor)?;
         let drill = match order.action {
             DrillAction::Kill => Drill::Kill,
@@ -380,7 +380,7 @@ fn drill_request(body: &Value) -> Result<DrillRequest, String> {
 }
 
 impl DrillCommand {
-    fn of(body: &Value) -> Result<Self, String> {
+    fn from_body(body: &Value) -> Result<Self, String> {
         let DrillRequest {
             actor,
             action,
@@ -421,7 +421,7 @@ mod tests {
 
     #[track_caller]
     fn check(order: Value, expected: Result<DrillAction, &str>) {
-        match (DrillCommand::of(&order), expected) {
+        match (DrillCommand::from_body(&order), expected) {
             (Ok(order), Ok(does)) => assert_eq!(order.action, does),
             (Err(said), Err(expected)) => assert!(said.contains(expected), "{order}: {said}"),
             (read, expected) => panic!("{order}: {read:?}, not {expected:?}"),

@@ -61,7 +61,7 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_cache(self) -> AdminResult<ClusterCacheReport> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members("/v1/cache", String::new(), merge))
+        Ok(Reply::for_all_members("/v1/cache", String::new(), merge))
     }
 
     pub(crate) fn purge(self) -> AdminResult<PurgeReport> {
@@ -117,7 +117,7 @@ impl AdminRequest<'_> {
 
         for url in &order.urls {
             tags.extend(
-                Tag::of_written_url(url)
+                Tag::from_written_url(url)
                     .map_err(|help| invalid(format!("cannot purge `{url}`: {help}")))?,
             );
 

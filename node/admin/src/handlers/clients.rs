@@ -284,7 +284,7 @@ impl AdminRequest<'_> {
     fn tagged_record<T: Serialize>(&self, record: &Record, shown: &T) -> Reply<T> {
         Reply::prepared(self.tagged_response(
             json_response_of(shown),
-            &EntityTag::of(&clients::etag_content(record)),
+            &EntityTag::from_content(&clients::etag_content(record)),
         ))
     }
 }

@@ -168,13 +168,17 @@ impl AdminRequest<'_> {
 
     pub(crate) fn put_document(self, name: &str) -> AdminResult<ChangeReport> {
         let request = self.change_of(name)?;
-        Ok(self.pending(request.of(name, Some(self.content()?), self.expected_document(name)?)))
+        Ok(self.pending(request.for_document(
+            name,
+            Some(self.content()?),
+            self.expected_document(name)?,
+        )))
     }
 
     pub(crate) fn delete_document(self, name: &str) -> AdminResult<ChangeReport> {
         let request = self
             .change_of(name)?
-            .of(name, None, self.expected_document(name)?);
+            .for_document(name, None, self.expected_document(name)?);
         let current = self.node.documents.current();
         if !current.contents.contains_key(name) && current.merged.conflicts_of(name).is_empty() {
             return Err(no_document(name));
@@ -204,7 +208,7 @@ impl AdminRequest<'_> {
             self.confinement_for(name)?
         };
 
-        let request = options::read(self.query, &["impact"])?.of(
+        let request = options::read(self.query, &["impact"])?.for_document(
             document,
             Some(self.content()?),
             Expectation::Any,
@@ -388,7 +392,7 @@ impl PendingDocument {
                 who,
                 from,
                 what,
-                made: None,
+                created: None,
                 changed: Some(changed),
                 status: status.as_u16(),
             });

@@ -265,7 +265,7 @@ mod tests {
     fn answer(member: &str, page: Result<Value, &str>) -> MemberAnswer {
         MemberAnswer {
             member: member.into(),
-            page: page.map_err(api::NoAnswer::from),
+            reply: page.map_err(api::NoAnswer::from),
             waited: UNIX_EPOCH..UNIX_EPOCH,
         }
     }

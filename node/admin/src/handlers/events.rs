@@ -84,7 +84,7 @@ struct ClockDifference {
 impl ClockDifference {
     /// Estimates the clock difference to a member. `theirs` is what the member's clock showed at
     /// some time while this node `waited`.
-    fn of(waited: &Range<SystemTime>, theirs: u64) -> Self {
+    fn new(waited: &Range<SystemTime>, theirs: u64) -> Self {
         let [asked, answered, theirs] =
             [unix_millis(waited.start), unix_millis(waited.end), theirs].map(u64::cast_signed);
 
@@ -156,7 +156,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
     let mut reports = Vec::new();
     for MemberAnswer {
         member,
-        page,
+        reply: page,
         waited,
     } in answers
     {
@@ -175,7 +175,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
             }
         };
 
-        let clock = ClockDifference::of(&waited, page.now_ms);
+        let clock = ClockDifference::new(&waited, page.now_ms);
         timeline.clocks.push(EventClock {
             name: member.to_string(),
             ahead_ms: clock.ahead,
@@ -224,9 +224,11 @@ impl AdminRequest<'_> {
     pub(crate) fn cluster_events(self) -> AdminResult<ClusterEvents> {
         let limit = self.query.events()?.limit;
         let query = self.head.uri.query().unwrap_or_default().to_string();
-        Ok(Reply::of_all_members("/v1/events", query, move |answers| {
-            merge(answers, limit)
-        }))
+        Ok(Reply::for_all_members(
+            "/v1/events",
+            query,
+            move |answers| merge(answers, limit),
+        ))
     }
 }
 
@@ -261,7 +263,7 @@ mod tests {
         let page = find(&log, member, &filter, at(100_005 + ahead));
         MemberAnswer {
             member: member.into(),
-            page: Ok(json!(page)),
+            reply: Ok(json!(page)),
             waited: at(100_000)..at(100_010),
         }
     }
@@ -366,7 +368,7 @@ mod tests {
             (100_100, (95, 6)),
             (99_000, (-1_005, 6)),
         ] {
-            let clock = ClockDifference::of(&(at(100_000)..at(100_010)), theirs);
+            let clock = ClockDifference::new(&(at(100_000)..at(100_010)), theirs);
             assert_eq!((clock.ahead, clock.error), expected, "{theirs}");
         }
     }
@@ -376,13 +378,13 @@ mod tests {
         let waited = at(0)..at(1);
         let strange = MemberAnswer {
             member: "b".into(),
-            page: Ok(json!([])),
+            reply: Ok(json!([])),
             waited: waited.clone(),
         };
 
         let late = MemberAnswer {
             member: "c".into(),
-            page: Err("it does not respond in time".into()),
+            reply: Err("it does not respond in time".into()),
             waited,
         };
         let page = merge(vec![answer("a", 0, &[]), strange, late], 100);
@@ -417,7 +419,7 @@ mod tests {
 
             MemberAnswer {
                 member: member.into(),
-                page: Ok(json!(page)),
+                reply: Ok(json!(page)),
                 waited: at(2_000)..at(2_000),
             }
         };

@@ -25,7 +25,7 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_failures(self) -> AdminResult<ClusterFailures> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members("/v1/failures", String::new(), merge))
+        Ok(Reply::for_all_members("/v1/failures", String::new(), merge))
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
 
         MemberAnswer {
             member: node.into(),
-            page: Ok(json!(summarise(records, false))),
+            reply: Ok(json!(summarise(records, false))),
             waited: UNIX_EPOCH..UNIX_EPOCH,
         }
     }
@@ -147,7 +147,7 @@ mod tests {
         use RequestKind::{Failed, Sampled};
 
         let silent = MemberAnswer {
-            page: Err("it is gone".into()),
+            reply: Err("it is gone".into()),
             ..answer("c", &[])
         };
 

@@ -184,7 +184,7 @@ pub(crate) fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<LimitR
         .cluster_node
         .as_ref()
         .map_or(ClusterSize::ALONE, |part| {
-            ClusterSize::of(&part.membership().view())
+            ClusterSize::from_view(&part.membership().view())
         });
 
     let all = snapshot.limits_by_name();

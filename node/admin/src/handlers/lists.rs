@@ -101,7 +101,7 @@ fn services(
                 all,
                 failing,
                 untried,
-            } = EndpointCounts::of(live, now);
+            } = EndpointCounts::new(live, now);
 
             let place = &live.service.place;
             let place = ServicePlace {

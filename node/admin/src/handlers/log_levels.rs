@@ -25,13 +25,13 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_log_levels(self) -> AdminResult<ByMember<LogLevelReport>> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members("/v1/log", String::new(), by_member))
+        Ok(Reply::for_all_members("/v1/log", String::new(), by_member))
     }
 
     pub(crate) fn set_log_levels(self) -> AdminResult<ByMember<LogLevelReport>> {
         self.query.expect_empty()?;
         let request: LogLevelOrder = self.body()?;
-        let order = LogOrder::of(&request).map_err(|error| AdminError::InvalidBody {
+        let order = LogOrder::from_request(&request).map_err(|error| AdminError::InvalidBody {
             detail: error.to_string(),
         })?;
 

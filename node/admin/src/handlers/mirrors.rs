@@ -34,7 +34,7 @@ impl AdminRequest<'_> {
         let query = route
             .map(|id| format!("route={}", config::percent::encode(&id)))
             .unwrap_or_default();
-        Ok(Reply::of_all_members("/v1/mirrors", query, merge))
+        Ok(Reply::for_all_members("/v1/mirrors", query, merge))
     }
 
     fn mirrored_route(&self) -> Result<Option<String>, AdminError> {

@@ -44,7 +44,7 @@ impl AdminRequest<'_> {
     pub(crate) fn cluster_problems(self) -> AdminResult<ClusterProblems> {
         self.query.expect_empty()?;
         let world = self.node.world.clone();
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             "/v1/problems",
             String::new(),
             move |answers| merge::merge(answers, world.wall_time()),
@@ -119,7 +119,7 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_recent_outcomes(self, kind: &str) -> AdminResult<OutcomeHistories> {
         self.query.recent_outcomes()?;
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             format!("/v1/outcomes/{}", subject_kind(kind)?.as_str()),
             self.head.uri.query().unwrap_or_default().into(),
             merge::sum_recent,
@@ -145,7 +145,7 @@ impl AdminRequest<'_> {
     pub(crate) fn cluster_outcomes(self, kind: &str) -> AdminResult<OutcomeHistory> {
         self.query.expect_empty()?;
         subject_kind(kind)?;
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             self.head.uri.path().replacen("/cluster", "", 1),
             String::new(),
             merge::sum_histories,

@@ -27,7 +27,7 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_queues(self) -> AdminResult<ClusterQueues> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members("/v1/queues", String::new(), merge))
+        Ok(Reply::for_all_members("/v1/queues", String::new(), merge))
     }
 }
 

@@ -131,7 +131,7 @@ impl AdminRequest<'_> {
         let filter = self.query.requests()?;
         let (limit, stories) = (filter.limit, filter.id.is_some());
         let query = self.head.uri.query().unwrap_or_default().to_string();
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             "/v1/requests",
             query,
             move |answers| merge(answers, limit, stories),
@@ -236,17 +236,17 @@ mod tests {
         let answers = vec![
             MemberAnswer {
                 member: "a".into(),
-                page: Ok(page("2026-01-02T03:04:05.678Z")),
+                reply: Ok(page("2026-01-02T03:04:05.678Z")),
                 waited: waited.clone(),
             },
             MemberAnswer {
                 member: "b".into(),
-                page: Ok(page("2026-01-02T03:04:06.000Z")),
+                reply: Ok(page("2026-01-02T03:04:06.000Z")),
                 waited: waited.clone(),
             },
             MemberAnswer {
                 member: "c".into(),
-                page: Err("it does not respond in time".into()),
+                reply: Err("it does not respond in time".into()),
                 waited,
             },
         ];

@@ -30,7 +30,7 @@ impl AdminRequest<'_> {
 
     /// Collects the admin API response `/v1/{subpath}` from all members. For `limits`, `limit` and
     /// `cursor` are passed on to each.
-    pub(crate) fn of_each_member(self, subpath: &str) -> AdminResult<ByMember<Value>> {
+    pub(crate) fn for_each_member(self, subpath: &str) -> AdminResult<ByMember<Value>> {
         let query = match (subpath, self.head.uri.query()) {
             ("limits", None) => "limit=500",
             ("limits", Some(query)) => self.query.page().map(|_| query)?,
@@ -40,7 +40,7 @@ impl AdminRequest<'_> {
             _ => return Err(AdminError::UnknownPath),
         };
 
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             format!("/v1/{subpath}"),
             query.into(),
             by_member,

@@ -37,7 +37,7 @@ impl AdminRequest<'_> {
 
     pub(crate) fn cluster_upstream(self, service: &str) -> AdminResult<ByMember<NamedUpstream>> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members(
+        Ok(Reply::for_all_members(
             upstream_path(service),
             String::new(),
             by_member,

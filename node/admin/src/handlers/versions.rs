@@ -62,7 +62,7 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
         0,
         MemberAnswer {
             member: snapshot.gateway.node.name.clone(),
-            page: own,
+            reply: own,
             waited: now..now,
         },
     );
@@ -73,7 +73,7 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
             .iter()
             .find(|(name, _)| *name == answer.member)
         {
-            answer.page = Err(why.clone());
+            answer.reply = Err(why.clone());
         }
     }
 
@@ -176,7 +176,7 @@ mod tests {
     fn a_version_is_listed_once_whichever_members_have_it() {
         let answer = |member: &str, page| MemberAnswer {
             member: member.into(),
-            page,
+            reply: page,
             waited: UNIX_EPOCH..UNIX_EPOCH,
         };
 

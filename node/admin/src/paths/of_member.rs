@@ -19,7 +19,7 @@ pub fn member_response(
     reply: MemberApiReply,
 ) -> Result<Response<Bytes>, AdminError> {
     match reply {
-        MemberApiReply::Page {
+        MemberApiReply::Response {
             status,
             content_type,
             body,
@@ -45,7 +45,7 @@ pub fn member_response(
 
 impl AdminRequest<'_> {
     /// Returns the admin API response of the named member. `subpath` is the path without `/v1/`.
-    pub(crate) fn of_member(self, member: &str, subpath: &str) -> AdminResult<Value> {
+    pub(crate) fn for_member(self, member: &str, subpath: &str) -> AdminResult<Value> {
         let place = self
             .cluster()?
             .locate(member)
@@ -54,7 +54,7 @@ impl AdminRequest<'_> {
             })?;
 
         let path = format!("/v1/{subpath}");
-        let target = AdminTarget::of(&path)?;
+        let target = AdminTarget::from_path(&path)?;
         target.path.authorize(&self.operator, &self.head.method)?;
         if !target.path.is_open_to_members() {
             return Err(AdminError::UnknownPath);
@@ -75,7 +75,7 @@ impl AdminRequest<'_> {
                         .cluster_node
                         .as_ref()
                         .ok_or(AdminError::NoCluster)?;
-                    member_response(&asked, part.request_member_page(&asked).await)
+                    member_response(&asked, part.request_from_member(&asked).await)
                         .map(Reply::prepared)
                 }))
             }

@@ -16,7 +16,7 @@ pub(crate) struct AdminTarget {
 impl AdminTarget {
     /// Finds a request's path in the table. If several entries match, the one with the fewest
     /// parameters wins: `/v1/members/join` is not a member's name.
-    pub(crate) fn of(path: &str) -> Result<Self, AdminError> {
+    pub(crate) fn from_path(path: &str) -> Result<Self, AdminError> {
         let templates = paths().flat_map(|entry| {
             [Some(entry.template), entry.alias]
                 .into_iter()
@@ -197,7 +197,7 @@ mod tests {
             ("*", None),
             ("", None),
         ] {
-            let found = AdminTarget::of(path).ok();
+            let found = AdminTarget::from_path(path).ok();
             let found = found.as_ref().map(|found| {
                 (
                     found.path.template,
@@ -217,7 +217,7 @@ mod tests {
         fn an_encoded_id_is_found(id in ".{1,20}") {
             let encoded: String = id.bytes().map(|byte| format!("%{byte:02X}")).collect();
             prop_assert_eq!(
-                AdminTarget::of(&format!("/routes/{encoded}"))
+                AdminTarget::from_path(&format!("/routes/{encoded}"))
                     .map(|target| target.values)
                     .ok(),
                 Some(vec![id])
@@ -226,7 +226,7 @@ mod tests {
 
         #[test]
         fn no_path_panics(path in ".{0,40}|/routes/[%a-f0-9/]{0,20}") {
-            let _ = AdminTarget::of(&path);
+            let _ = AdminTarget::from_path(&path);
         }
     }
 
@@ -254,7 +254,7 @@ mod tests {
             (&[AdminRole::Admin], "xxxxxxx"),
         ] {
             let may = pages.iter().map(|(path, method)| {
-                let target = AdminTarget::of(path).expect("a page");
+                let target = AdminTarget::from_path(path).expect("a page");
                 if target.path.authorize(&operator(roles), method).is_ok() {
                     'x'
                 } else {

@@ -92,7 +92,7 @@ impl AdminApi {
         let node = &state.node;
         let request = |operator| AdminRequest::new(head, body, state, operator, now);
 
-        let target = AdminTarget::of(head.uri.path());
+        let target = AdminTarget::from_path(head.uri.path());
         if let Ok(target) = &target
             && target.path.scope == PathScope::Health
         {
@@ -154,7 +154,7 @@ impl AdminApi {
 
     /// The longest body that is read for a request of an operator with a valid token.
     pub fn body_max(head: &Parts) -> usize {
-        match AdminTarget::of(head.uri.path())
+        match AdminTarget::from_path(head.uri.path())
             .ok()
             .and_then(|target| target.path.operation(&head.method))
             .map(|it| it.body_kind)
@@ -170,7 +170,7 @@ impl AdminApi {
     pub(super) fn is_record_change(&self, head: &Parts, node: &Node) -> bool {
         let changes_records = |target: AdminTarget| target.path.changes == PathChanges::Records;
         !is_read(&head.method)
-            && AdminTarget::of(head.uri.path()).is_ok_and(changes_records)
+            && AdminTarget::from_path(head.uri.path()).is_ok_and(changes_records)
             && self.is_authenticated(head, node)
     }
 
@@ -249,7 +249,7 @@ fn audit_event(who: Arc<str>, head: &Parts, response: &Response<Bytes>) -> Audit
             .get::<SocketAddr>()
             .map(|from| from.ip().to_string()),
         what: format!("{} {}", head.method, head.uri.path()),
-        made: response
+        created: response
             .headers()
             .get(header::LOCATION)
             .and_then(|made| made.to_str().ok())

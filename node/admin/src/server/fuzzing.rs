@@ -68,7 +68,7 @@ impl FuzzCluster {
     pub fn new(world: &dyn World) -> Result<Self, AuthorityError> {
         let (cluster, node): (Arc<str>, Arc<str>) = ("shop".into(), "a".into());
         let wall = world.wall_time();
-        let root = RootAuthority::of(key(&ED25519, 1)?, &cluster, wall)?;
+        let root = RootAuthority::from_key(key(&ED25519, 1)?, &cluster, wall)?;
         let signer = root.authority_of(key(&ED25519, 2)?, &cluster, "west", LIFE, wall)?;
         let authority = membership::authority::CertificateSigner::open(&cluster, &signer)?;
         let keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
@@ -91,12 +91,12 @@ impl FuzzCluster {
         let token = JoinToken::issue(grant, &keyring);
         let client = EnrolmentClient::with_signing_request(
             token,
-            SigningRequest::of(key(&ED25519, 3)?, &node)?,
+            SigningRequest::from_key(key(&ED25519, 3)?, &node)?,
             &cluster,
             &node,
         );
 
-        let old = SigningRequest::of(key(&P256, 4)?, &node)?;
+        let old = SigningRequest::from_key(key(&P256, 4)?, &node)?;
         let chain = authority.sign(&old.der, &node, wall)?;
         let request = client.request().signing_request.clone();
         let renewal = EnrolRequest {
@@ -250,7 +250,7 @@ struct WatchedApi {
 }
 
 impl AdminApiForMembers for WatchedApi {
-    fn page(
+    fn handle(
         self: Arc<Self>,
         _: String,
         _: String,

@@ -19,7 +19,7 @@ use std::{sync::Arc, time::Instant};
 use telemetry::request_id::RequestId;
 
 impl AdminApiForMembers for AdminState {
-    fn page(
+    fn handle(
         self: Arc<Self>,
         path: String,
         query: String,
@@ -69,7 +69,7 @@ pub fn handle_peer_request(
     let (head, ()) = request.into_parts();
     let (body, operator) = (AdminBody::Whole(Bytes::new()), Operator::reader());
     let request = AdminRequest::new(&head, &body, state, operator.clone(), now);
-    let answer = match AdminTarget::of(head.uri.path()) {
+    let answer = match AdminTarget::from_path(head.uri.path()) {
         Ok(target) if !target.path.is_open_to_members() => Err(AdminError::UnknownPath),
         Ok(target) => target
             .path

@@ -33,8 +33,8 @@ pub(super) async fn check_user(access: &AccessPolicy, head: &mut Parts, node: &N
     let is_refused = access.check_host(head).is_err() || access.check_origin(head).is_err();
 
     // Health checks answer everybody, and at once.
-    let is_health =
-        AdminTarget::of(head.uri.path()).is_ok_and(|target| target.path.scope == PathScope::Health);
+    let is_health = AdminTarget::from_path(head.uri.path())
+        .is_ok_and(|target| target.path.scope == PathScope::Health);
     if is_refused || is_health {
         return;
     }

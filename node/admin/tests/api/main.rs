@@ -599,7 +599,7 @@ fn pages_of_other_members_are_fetched_and_failures_name_the_member() {
             .contains("`c` did not respond: no link leads there; last seen 12 s ago")
     );
 
-    let reply = MemberApiReply::Page {
+    let reply = MemberApiReply::Response {
         status: 404,
         content_type: "application/problem+json".into(),
         body: "{}".into(),

@@ -33,7 +33,8 @@ pub struct ApiKeyReport {
     /// The methods that the key may be used with; all if empty.
     pub methods: Vec<Arc<str>>,
     /// When the key was created.
-    pub made: String,
+    #[serde(rename = "made")]
+    pub created_at: String,
     pub expires: Option<String>,
     /// When the key was last used on any node, to the minute.
     pub last_used: Option<String>,

@@ -37,7 +37,7 @@ fn refused(route: &str, weight: u64, client: &str, detail: &str) -> JudgedReques
 }
 
 fn report<const N: usize>(requests: [JudgedRequest; N]) -> ImpactReport {
-    ImpactReport::of(requests.into_iter())
+    ImpactReport::from_requests(requests.into_iter())
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_report_stays_small_and_loses_no_request() {
             )
         };
 
-        ImpactReport::of((from..from + 2_000).map(one))
+        ImpactReport::from_requests((from..from + 2_000).map(one))
     };
 
     let mut merged = many(0);

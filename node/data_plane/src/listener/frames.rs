@@ -112,7 +112,8 @@ impl InboundFrames {
                     streams.stream_opened(frame.stream)
                 }
                 FrameType::HEADERS => {
-                    self.trailers = Some((frame.stream, PseudoHeaderDetector::of(frame.flags)));
+                    self.trailers =
+                        Some((frame.stream, PseudoHeaderDetector::from_flags(frame.flags)));
                     self.read_trailers(rest, streams);
                 }
                 FrameType::RST_STREAM => streams.stream_ended(frame.stream),
@@ -303,7 +304,7 @@ enum HeaderBlockPart {
 }
 
 impl PseudoHeaderDetector {
-    fn of(flags: u8) -> Self {
+    fn from_flags(flags: u8) -> Self {
         const PADDED: u8 = 0x8;
         const PRIORITY: u8 = 0x20;
 

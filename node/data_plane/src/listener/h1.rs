@@ -104,7 +104,7 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
     let connection = builder(caller)
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
-    let mut connection = DownstreamH1::of(connection, handover, &caller.timer);
+    let mut connection = DownstreamH1::new(connection, handover, &caller.timer);
     let ended = drive(&mut connection, caller).await;
 
     let DownstreamH1 {
@@ -235,7 +235,7 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
 
     // The caller of this function already knows why the connection ends.
     let _ = drive(
-        &mut DownstreamH1::of(connection, &Handover::default(), &caller.timer),
+        &mut DownstreamH1::new(connection, &Handover::default(), &caller.timer),
         caller,
     )
     .await;
@@ -279,7 +279,7 @@ struct DownstreamH1<'a, C> {
 }
 
 impl<'a, C> DownstreamH1<'a, C> {
-    fn of(connection: C, handover: &'a Handover, timer: &'a ConnectionTimer) -> Self {
+    fn new(connection: C, handover: &'a Handover, timer: &'a ConnectionTimer) -> Self {
         Self {
             connection,
             handover,

@@ -10,7 +10,7 @@ use crate::request::{
     environment::RequestEnvironment,
     rejection::{Rejection, ResponseCut},
 };
-use actors::{credentials::certificate::ShownCertificate, service::EndpointFailure};
+use actors::{credentials::certificate::PresentedCertificate, service::EndpointFailure};
 use config::ListenerConfig;
 use live::{
     connection_counts::CountedConnection,
@@ -151,7 +151,7 @@ impl ConnectionContext {
             }
             ChainStanding::Refused(why) => {
                 self.close_in_order();
-                Err(Rejection::of_certificate(why))
+                Err(Rejection::for_certificate(why))
             }
         }
     }
@@ -225,7 +225,7 @@ pub(crate) struct TlsSession {
     /// The protocol that the caller of a tunnel has chosen by ALPN.
     pub(crate) tunnel_protocol: Option<Arc<str>>,
     /// The client certificate, verified in this handshake or in the one whose session it resumes.
-    pub(crate) certificate: Option<Box<ShownCertificate>>,
+    pub(crate) certificate: Option<Box<PresentedCertificate>>,
     pub(crate) chain: Option<Box<ClientChain>>,
 }
 

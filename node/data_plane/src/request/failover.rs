@@ -457,7 +457,7 @@ fn count_if_fault(
     context: &RequestContext,
 ) {
     let is_fault = matches!(status.as_u16(), 401..=403)
-        || Outcome::of_status(status.as_u16()) == Outcome::Failed;
+        || Outcome::from_status(status.as_u16()) == Outcome::Failed;
     if !is_fault {
         return;
     }
@@ -467,7 +467,7 @@ fn count_if_fault(
             Ok(_) => status.as_str(),
             Err(rejection) => rejection.title(),
         };
-        Reason::of_text(format!("{cause} (request sent to a fallback)"))
+        Reason::from_text(format!("{cause} (request sent to a fallback)"))
     };
     let unserved = Unserved {
         route: Some(to.route.route.id.as_str()),

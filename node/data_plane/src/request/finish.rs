@@ -75,7 +75,7 @@ fn adapt(
         });
     }
 
-    if let Some(links) = LinkMap::of(admitted) {
+    if let Some(links) = LinkMap::from_admitted(admitted) {
         links.rewrite(response.headers_mut());
     }
     if let PreparedAction::Forward(forward) = action {
@@ -162,7 +162,7 @@ pub(super) fn rejection_response(
             rejection.into_response(context, as_grpc)
         }
         None => {
-            let page = RefusalPage::of(&rejection, parts, context);
+            let page = RefusalPage::new(&rejection, parts, context);
             let mut response = error_pages::rejection_response(rejection, context);
             if let Some(page) = page {
                 page.replace_body(&mut response, context);

@@ -111,7 +111,8 @@ pub(crate) fn forward<'a>(
     }
 
     let sent_headers = SentRequest::headers(sent.as_deref(), &request);
-    let is_queued = queueing::of(live, sent_headers).is_some() && request.upgrade.is_none();
+    let is_queued =
+        queueing::enqueue_settings(live, sent_headers).is_some() && request.upgrade.is_none();
     let prepared = PreparedForward {
         to,
         request,

@@ -85,7 +85,7 @@ mod tests {
     fn pieces_that_overlap_repeat_or_leave_a_gap_give_the_same_blob() {
         let now = real_world::RealWorld::new().now();
         let blob = Bytes::from_static(b"0123456789");
-        let id = BlobId::of(&blob);
+        let id = BlobId::from_bytes(&blob);
         let mut partial = PartialBlobs::default();
         let piece = |from, to| Piece {
             id,

@@ -19,7 +19,7 @@ struct TlsSection<'a> {
     tls: &'a ServerTls,
 }
 
-pub(super) fn of(
+pub(super) fn find(
     gateway: &GatewayConfig,
     prepared: &Preparation,
     wall: SystemTime,
@@ -36,7 +36,7 @@ pub(super) fn of(
         }
 
         if let Some(trust) = section.tls.client_trust() {
-            for message in of_client_trust(&trust, wall) {
+            for message in for_client_trust(&trust, wall) {
                 let message = format!("{}: {message}", section.name);
                 warnings.push(ConfigProblem::client_trust(section.place.clone(), message));
             }
@@ -73,7 +73,7 @@ fn tls_sections<'a>(gateway: &GatewayConfig, prepared: &'a Preparation) -> Vec<T
     sections
 }
 
-fn of_client_trust(trust: &ClientTrust, wall: SystemTime) -> Vec<String> {
+fn for_client_trust(trust: &ClientTrust, wall: SystemTime) -> Vec<String> {
     let ca_file = trust.ca_file().display();
     let mut messages = Vec::new();
     for ca in trust.authority_expiries() {

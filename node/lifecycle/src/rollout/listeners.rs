@@ -47,7 +47,7 @@ pub(super) struct NewSocket {
 }
 
 impl HeldAddresses {
-    pub(crate) fn of(node: &Node, admin: Option<SocketAddr>) -> Self {
+    pub(crate) fn new(node: &Node, admin: Option<SocketAddr>) -> Self {
         let listeners = node.listeners.lock();
         let held = listeners
             .iter()

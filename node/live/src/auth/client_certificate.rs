@@ -1,7 +1,7 @@
 //! Reads the names and fields of a client certificate. It verifies nothing: that is done in the
 //! handshake.
 
-use actors::credentials::certificate::ShownCertificate;
+use actors::credentials::certificate::PresentedCertificate;
 use aws_lc_rs::digest;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use config::{CertificateField, CertificateNameKind};
@@ -36,7 +36,7 @@ const SHORT_NAMES: [(&str, &str); 17] = [
 
 /// Reads the names and fields of a DER certificate. Returns `None` if the bytes are not a
 /// certificate.
-pub fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
+pub fn read_certificate(der: &[u8]) -> Option<PresentedCertificate> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let common = certificate
         .subject()
@@ -78,7 +78,7 @@ pub fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
                 .unwrap_or(0),
         );
 
-    Some(ShownCertificate::new(
+    Some(PresentedCertificate::new(
         common.chain(alternatives).collect(),
         text_of,
         not_after,
@@ -92,7 +92,7 @@ pub fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
 pub struct NotPemCertificate;
 
 /// Reads the first certificate of a PEM string.
-pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, NotPemCertificate> {
+pub fn certificate_of_pem(pem: &str) -> Result<PresentedCertificate, NotPemCertificate> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
         .ok()
         .and_then(|der| read_certificate(&der));

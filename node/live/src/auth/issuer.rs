@@ -137,7 +137,7 @@ impl Issuer {
                 };
             }
             TokenKeySource::Cluster => {
-                let verifier = || TokenVerifier::of_cluster(policy.clone(), records.clone());
+                let verifier = || TokenVerifier::for_cluster(policy.clone(), records.clone());
                 return Ok(unchanged.cloned().unwrap_or_else(|| {
                     Arc::new(Self {
                         name: name.clone(),

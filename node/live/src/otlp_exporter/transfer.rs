@@ -34,7 +34,7 @@ pub(super) enum TransferResult {
 }
 
 impl TransferResult {
-    pub(super) fn of(
+    pub(super) fn new(
         answer: Result<HttpResponse, HttpClientError>,
         protocol: OtlpProtocol,
     ) -> Self {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     fn http(status: u16, headers: &[(&'static str, &'static str)], body: &[u8]) -> TransferResult {
-        TransferResult::of(
+        TransferResult::new(
             Ok(answer(status, headers, body)),
             OtlpProtocol::HttpProtobuf,
         )
@@ -203,7 +203,8 @@ mod tests {
             }
         );
 
-        let silent = TransferResult::of(Err(HttpClientError::TimedOut), OtlpProtocol::HttpProtobuf);
+        let silent =
+            TransferResult::new(Err(HttpClientError::TimedOut), OtlpProtocol::HttpProtobuf);
         assert!(matches!(silent, TransferResult::Again { .. }));
     }
 
@@ -235,7 +236,7 @@ mod tests {
     #[test]
     fn grpc_has_statuses_of_its_own() {
         let grpc = |headers: &[(&'static str, &'static str)]| {
-            TransferResult::of(Ok(answer(200, headers, b"")), OtlpProtocol::Grpc)
+            TransferResult::new(Ok(answer(200, headers, b"")), OtlpProtocol::Grpc)
         };
         assert_eq!(grpc(&[("grpc-status", "0")]), TransferResult::Taken);
         assert!(matches!(
@@ -291,7 +292,7 @@ mod tests {
                 ..answer(200, &[], b"")
             };
             assert_eq!(
-                wait(TransferResult::of(Ok(answer), OtlpProtocol::Grpc)),
+                wait(TransferResult::new(Ok(answer), OtlpProtocol::Grpc)),
                 Some(2_500)
             );
         }

@@ -24,7 +24,7 @@ pub struct CredentialPlaces {
 impl CredentialPlaces {
     /// Collects where a route's requests may carry credentials. `providers` are the providers of
     /// all routes.
-    pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
+    pub(super) fn new(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
         let named = |live: &LiveProvider| route.has_provider(&live.provider.name);
         let enforces = |live: &LiveProvider| {
             live.provider.mode == LimitMode::Enforce && (!live.is_of_object || named(live))

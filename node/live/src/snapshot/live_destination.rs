@@ -27,7 +27,7 @@ pub struct LiveDestination {
 }
 
 impl LiveDestination {
-    fn of(listed: Destination<'_>, route: &Route, services: &ServicesByName) -> Option<Self> {
+    fn new(listed: Destination<'_>, route: &Route, services: &ServicesByName) -> Option<Self> {
         let service = services.get(listed.name())?.clone();
         Some(Self {
             upto: 0,
@@ -52,7 +52,7 @@ impl LiveDestination {
                     .and_then(|rules| rules.shares.get(sides.len()))
                     .cloned(),
                 paused_until: has_fallback.then(Arc::default),
-                ..Self::of(listed, route, services)
+                ..Self::new(listed, route, services)
                     .expect("routes name only services that there are")
             });
         }
@@ -91,6 +91,6 @@ impl Snapshot {
         let listed = route
             .own_destinations()
             .find(|listed| listed.way() == way && listed.name() == name)?;
-        LiveDestination::of(listed, route, &self.services_by_name)
+        LiveDestination::new(listed, route, &self.services_by_name)
     }
 }

@@ -64,7 +64,7 @@ impl EnvoyLimit {
                 policy,
                 quoted_name: quoted_string(limit.name.as_str()),
             },
-            rate: EnvoyRate::of(limit),
+            rate: EnvoyRate::from_limit(limit),
             route: RouteId::new(format!("envoy:{}", limit.name)),
             shown: envoy
                 .counted()

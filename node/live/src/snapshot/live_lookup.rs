@@ -37,7 +37,7 @@ impl LiveLookup {
         let before = before.map(|live| &*live.route);
         Self {
             config: config.clone(),
-            route: Arc::new(LiveRoute::of_lookup(route, before, setup)),
+            route: Arc::new(LiveRoute::for_lookup(route, before, setup)),
             results,
         }
     }

@@ -156,7 +156,7 @@ pub(super) struct RouteSetup<'a> {
 
 impl RouteSetup<'_> {
     fn places(&self, route: &Route) -> Arc<CredentialPlaces> {
-        let new = CredentialPlaces::of(route, self.providers);
+        let new = CredentialPlaces::new(route, self.providers);
         let mut known = self.places.borrow_mut();
         let places = known.get(&new).cloned().unwrap_or_else(|| Arc::new(new));
         known.insert(places.clone());
@@ -444,7 +444,7 @@ impl LiveRoute {
 
     /// Prepares the internal route of a lookup. `before` is that of the previous revision, whose
     /// cached responses stay in use if its settings are the same.
-    pub(super) fn of_lookup(
+    pub(super) fn for_lookup(
         route: &Arc<Route>,
         before: Option<&Self>,
         setup: &RouteSetup<'_>,

@@ -53,7 +53,7 @@ impl PurgeScopes {
 
     /// Returns the configuration documents whose cached responses a route of `document` may purge.
     /// `None` stands for all responses.
-    pub fn of(&self, document: Option<&str>) -> Vec<Option<&str>> {
+    pub fn get(&self, document: Option<&str>) -> Vec<Option<&str>> {
         let confinements = self.confinements.load();
         match document.and_then(|document| confinements.get(document)) {
             Some(patterns) => self

@@ -16,7 +16,7 @@ pub struct TransparentRoutes {
 impl TransparentRoutes {
     /// Collects the listeners of transparent routes, which pass requests on as they were sent, and
     /// the headers that select a route or identify a caller. `None` if no route is transparent.
-    pub(super) fn of(gateway: &GatewayConfig) -> Option<Self> {
+    pub(super) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let named = || {
             gateway
                 .routes

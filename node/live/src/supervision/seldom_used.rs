@@ -113,7 +113,7 @@ impl Supervision {
 
             let upstreams = &live.endpoints.load().upstreams;
             for upstream in upstreams {
-                upstream.close_idle(ReapCriteria::of(&upstream.policy()));
+                upstream.close_idle(ReapCriteria::from_policy(&upstream.policy()));
             }
 
             // Before the look at failures, because a connection counts as open until its failure is

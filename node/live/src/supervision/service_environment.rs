@@ -99,7 +99,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
 
         let view = cluster.view();
         let neighbours = view
-            .of_region(&view.region)
+            .for_region(&view.region)
             .filter(|member| member.is_alive());
         let first = neighbours.max_by_key(|member| {
             cluster::stable_hash(&[service.as_bytes(), member.name.as_bytes()])

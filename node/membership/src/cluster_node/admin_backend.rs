@@ -225,7 +225,12 @@ impl ClusterNode {
     /// gossip if it does not respond.
     pub async fn visibility_matrix(&self) -> MemberViews {
         let mut views: BTreeMap<Arc<str>, Result<Sightings, String>> = BTreeMap::new();
-        for MemberAnswer { member, page, .. } in self.ask_all_members(SEES_PATH, "").await {
+        for MemberAnswer {
+            member,
+            reply: page,
+            ..
+        } in self.ask_all_members(SEES_PATH, "").await
+        {
             let row = page.map_err(String::from).and_then(|page| {
                 read_seen_members(&page)
                     .ok_or_else(|| "the member returned an invalid cluster view".to_string())
@@ -261,7 +266,7 @@ impl ClusterNode {
 
         MemberAnswer {
             member,
-            page,
+            reply: page,
             waited: asked..self.world.wall_time(),
         }
     }
@@ -282,7 +287,7 @@ impl ClusterNode {
         let wall = self.world.wall_time();
         let answer = |(member, span): (Arc<str>, Duration)| MemberAnswer {
             member,
-            page: Err(NoAnswer::Other(format!(
+            reply: Err(NoAnswer::Other(format!(
                 "the member has been unreachable for {}s",
                 span.as_secs()
             ))),
@@ -293,12 +298,12 @@ impl ClusterNode {
     }
 
     /// Requests an admin API path from another cluster member, directly or through other members.
-    pub async fn request_member_page(&self, asked: &MemberApiRequest) -> MemberApiReply {
+    pub async fn request_from_member(&self, asked: &MemberApiRequest) -> MemberApiReply {
         let (path, query) = (asked.path.clone(), asked.query.clone());
         let ask = request(&asked.member, path, query, Delivery::Relayed);
 
         match self.relay(None, ask).await {
-            Ok(reply) => MemberApiReply::Page {
+            Ok(reply) => MemberApiReply::Response {
                 status: u16::try_from(reply.status).unwrap_or_default(),
                 content_type: reply.content_type,
                 body: reply.body,
@@ -355,7 +360,7 @@ fn member_views(
     view: &ClusterView,
     mut views: BTreeMap<Arc<str>, Result<Sightings, String>>,
 ) -> MemberViews {
-    let matrix = VisibilityMatrix::of(view);
+    let matrix = VisibilityMatrix::from_view(view);
     let names: Vec<&Arc<str>> = view
         .members
         .values()

@@ -135,11 +135,11 @@ impl BackgroundTask for ClusterBackgroundTask {
             ClusterTask::Records => cluster_node.records_json(),
             ClusterTask::Course => json!({ "version": cluster_node.gossip.view().version }),
             ClusterTask::Memory => {
-                let trouble = cluster_node
+                let failure = cluster_node
                     .store
-                    .trouble()
-                    .map(|trouble| trouble.to_string());
-                json!({ "peers": cluster_node.store.peers().len(), "trouble": trouble })
+                    .last_error()
+                    .map(|failure| failure.to_string());
+                json!({ "peers": cluster_node.store.peers().len(), "trouble": failure })
             }
             ClusterTask::News => json!({ "state": cluster_node.state().name() }),
             ClusterTask::Slots => json!({ "nodes": cluster_node.slot_sync().member_count() }),

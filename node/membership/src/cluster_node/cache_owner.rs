@@ -119,7 +119,7 @@ impl ClusterNode {
                 let usable = self
                     .cache
                     .check(response, now)
-                    .filter(|usable| ResponseAge::of(usable, now).stale_for.is_none())?;
+                    .filter(|usable| ResponseAge::from_usable(usable, now).stale_for.is_none())?;
                 let began = usable.response.began;
                 (SharedItem::Response(usable.response), began)
             }

@@ -58,7 +58,7 @@ impl ClusterNode {
     pub(super) async fn certify(self: Arc<Self>) -> String {
         // Drawn once. A new draw after a refused link could make the renewal due just when the node
         // has missed a lock-out.
-        let mut chance = None;
+        let mut random_bits = None;
         loop {
             let next = match &*self.identity.source() {
                 CertificateSource::None => CertificateStep::Nothing,
@@ -75,8 +75,11 @@ impl ClusterNode {
                     }
                 }
                 CertificateStep::Renew(tls) => {
-                    self.renew(&tls, *chance.get_or_insert_with(|| self.world.random_u64()))
-                        .await
+                    self.renew(
+                        &tls,
+                        *random_bits.get_or_insert_with(|| self.world.random_u64()),
+                    )
+                    .await
                 }
                 CertificateStep::Watch(tls) => self.watch(&tls).await,
             }
@@ -204,12 +207,12 @@ impl ClusterNode {
     }
 
     /// Waits until the certificate is due for renewal, and renews it.
-    async fn renew(&self, tls: &TlsAuthenticator, chance: u64) {
+    async fn renew(&self, tls: &TlsAuthenticator, random_bits: u64) {
         loop {
             let due = if self.has_replaced_issuer(tls) {
                 Duration::ZERO
             } else {
-                renewal_due(tls.validity(), self.world.wall_time(), chance)
+                renewal_due(tls.validity(), self.world.wall_time(), random_bits)
             };
 
             if !due.is_zero() {

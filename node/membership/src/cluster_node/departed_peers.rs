@@ -71,7 +71,7 @@ mod tests {
         gone_for: Duration,
     ) -> (bool, bool) {
         let start = Instant::now();
-        let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
+        let mut view = ClusterView::new("a", &[("eu", "a"), ("eu", "b")]);
         let member = view.members.get_mut("b").expect("a member");
         member.liveness = liveness(start);
         Arc::make_mut(&mut member.info).forget_after = forget_after;
@@ -79,7 +79,7 @@ mod tests {
         assert!(departed.update(&Arc::new(view.clone()), start).is_empty());
         assert!(!departed.contains("b"), "as long as it is a member");
 
-        let alone = ClusterView::of("a", &[("eu", "a")]);
+        let alone = ClusterView::new("a", &[("eu", "a")]);
         let forgotten = departed.update(&Arc::new(alone), start + gone_for);
         let found = (!departed.contains("b"), !forgotten.contains("b"));
         departed.update(&Arc::new(view), start + gone_for);

@@ -40,13 +40,13 @@ impl PeerCall for DocumentCall {
     async fn answer(self, at: Callee<'_>) -> Answer<Self> {
         let documents = at.environment()?.document_api.upgrade();
         let documents = documents.ok_or(Declined::Stopping)?;
-        let reply = documents.page(self.operation, self.query).await;
+        let reply = documents.handle(self.operation, self.query).await;
         reply.ok_or(Declined::Unknown)
     }
 }
 
 impl ClusterNode {
-    pub async fn document_page(
+    pub async fn call_documents(
         &self,
         member: &str,
         page: &str,

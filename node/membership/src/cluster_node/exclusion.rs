@@ -142,7 +142,7 @@ impl ClusterNode {
         let view = self.has_refusals().then(|| self.operator_view())?;
         self.exclusions
             .refusals()
-            .of_this_node(&view, self.is_linked.load(Relaxed))
+            .for_this_node(&view, self.is_linked.load(Relaxed))
             .map(|refusal| refusal.message.clone())
     }
 
@@ -151,7 +151,7 @@ impl ClusterNode {
         if self.own_exclusion().is_some() {
             Vec::new()
         } else {
-            self.exclusions.refusals().of_others(&view)
+            self.exclusions.refusals().for_others(&view)
         }
     }
 

@@ -47,7 +47,7 @@ impl ClusterNode {
             tokio::time::sleep(SIGNER_CHECK_INTERVAL).await;
             let view = self.gossip.view();
             let is_first = view
-                .of_region(self.region())
+                .for_region(self.region())
                 .find(|member| member.is_alive())
                 .is_some_and(|first| first.name == view.me);
 

@@ -45,7 +45,7 @@ pub(super) struct KeyringState {
 
 impl KeyringState {
     pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>) -> Self {
-        let signing_keys = keyring.as_ref().map(SigningKeys::of_cluster);
+        let signing_keys = keyring.as_ref().map(SigningKeys::for_cluster);
         Self {
             in_use: Mutex::new(keyring),
             signing_keys: ArcSwap::from_pointee(signing_keys.unwrap_or_default()),
@@ -109,10 +109,10 @@ impl ClusterNode {
             .set_peppers_and_keep(&keyring, &self.store.removed_peppers());
         self.cache
             .secret
-            .store(Arc::new(CacheSecret::of_cluster(&keyring)));
+            .store(Arc::new(CacheSecret::for_cluster(&keyring)));
         self.secrets
             .signing_keys
-            .store(Arc::new(SigningKeys::of_cluster(&keyring)));
+            .store(Arc::new(SigningKeys::for_cluster(&keyring)));
 
         let me = local_node(
             &self.cluster_config,

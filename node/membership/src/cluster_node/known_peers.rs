@@ -44,7 +44,7 @@ impl ClusterNode {
             let interval = match self.has_room_for_new_peers(&view) {
                 Some(true) => SAVE_INTERVAL_NEW,
                 Some(false) => SAVE_INTERVAL_FULL,
-                None if self.store.trouble().is_some() => SAVE_INTERVAL_FULL,
+                None if self.store.last_error().is_some() => SAVE_INTERVAL_FULL,
                 None => SAVE_INTERVAL,
             };
 

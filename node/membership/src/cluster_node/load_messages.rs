@@ -23,7 +23,7 @@ impl ClusterNode {
             member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name)
         };
 
-        let mut heard: Vec<_> = view.of_region(&view.region).filter(is_heard).collect();
+        let mut heard: Vec<_> = view.for_region(&view.region).filter(is_heard).collect();
         heard.sort_by_key(|member| (member.generation, &member.name));
         heard
             .into_iter()

@@ -20,7 +20,9 @@ impl PeerCall for LogLevelOrder {
     }
 
     fn parse(ask: &AskRequest) -> Option<Self> {
-        LogOrder::of(&parse_escaped_json(ask)?).ok().map(Self)
+        LogOrder::from_request(&parse_escaped_json(ask)?)
+            .ok()
+            .map(Self)
     }
 
     async fn answer(self, at: Callee<'_>) -> Answer<Self> {

@@ -297,7 +297,7 @@ mod tests {
         let start = Instant::now();
         let (mut log, mut lines) = (MemberLog::default(), Vec::new());
         let mut state = seconds.iter().peekable();
-        let mut view = ClusterView::of("me", &[("eu", "me")]);
+        let mut view = ClusterView::new("me", &[("eu", "me")]);
         for second in 0..60 {
             let now = start + Duration::from_secs(second);
             if let Some((_, members)) = state.next_if(|(at, _)| *at == second) {
@@ -310,7 +310,7 @@ mod tests {
                     .chain([&"me"])
                     .map(|name| (if *name == "far" { "us" } else { "eu" }, *name))
                     .collect();
-                let before = std::mem::replace(&mut view, ClusterView::of("me", &all));
+                let before = std::mem::replace(&mut view, ClusterView::new("me", &all));
 
                 for (name, member) in names.iter().zip(members.split_whitespace()) {
                     let known = view.members.get_mut(*name).expect("a member");
@@ -422,13 +422,13 @@ mod tests {
         let mut lines = Vec::new();
         for (at, count) in (1..=all.len()).enumerate() {
             let now = start + Duration::from_millis(500) * at as u32;
-            log.update(&ClusterView::of("me", &all[..count]), now);
+            log.update(&ClusterView::new("me", &all[..count]), now);
             lines.extend(log.take_reports(now).iter().map(MemberReport::line));
         }
 
         assert_eq!(lines.len(), 4, "{lines:#?}");
         let mut crowd = MemberLog::default();
-        crowd.update(&ClusterView::of("me", &all), start);
+        crowd.update(&ClusterView::new("me", &all), start);
 
         let reports = crowd.take_reports(start + QUIET);
         let line = reports[0].line();

@@ -57,7 +57,7 @@ impl ClusterNode {
             .gauge(&CLUSTER_CONFIGURATIONS, &[])
             .set(view.configurations().len() as f64);
 
-        let matrix = VisibilityMatrix::of(&self.gossip.view());
+        let matrix = VisibilityMatrix::from_view(&self.gossip.view());
         let alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);
         let disagree = matrix
             .rows
@@ -130,7 +130,7 @@ impl ClusterNode {
             .raise_to(self.identity.renewals());
         metrics
             .gauge(&CLUSTER_MEMORY_TROUBLE, &[])
-            .set(if self.store.trouble().is_some() {
+            .set(if self.store.last_error().is_some() {
                 1.0
             } else {
                 0.0
@@ -154,7 +154,7 @@ impl ClusterNode {
             for (by, refused) in [("here", &counts.refused), ("there", &counts.refused_to_us)] {
                 metrics
                     .counter(&CLUSTER_REFUSED, &[&name, by])
-                    .raise_to(refused.of(reason));
+                    .raise_to(refused.get(reason));
             }
         }
 

@@ -123,7 +123,7 @@ impl ClusterNode {
                 && let Ok(page) = self
                     .ask_member(survivor.name.clone(), SEES_PATH, "")
                     .await
-                    .page
+                    .reply
                 && let Some(seen) = read_seen_members(&page)
             {
                 self.remembered_peers(&view)

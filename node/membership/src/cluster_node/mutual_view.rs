@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// every live member of this region is linked. False without links.
 pub(super) fn matches_links(view: &ClusterView, linked: &BTreeMap<Arc<str>, u64>) -> bool {
     let mut neighbours = view
-        .of_region(&view.region)
+        .for_region(&view.region)
         .filter(|member| member.is_alive() && member.name != view.me);
     !linked.is_empty()
         && linked
@@ -49,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     fn view() -> ClusterView {
-        ClusterView::of("a", &[("eu", "a"), ("eu", "b"), ("us", "c")])
+        ClusterView::new("a", &[("eu", "a"), ("eu", "b"), ("us", "c")])
     }
 
     #[test]

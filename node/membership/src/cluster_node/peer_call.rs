@@ -279,7 +279,7 @@ impl ClusterNode {
         let reply = self.call(&member, call).await;
         MemberAnswer {
             member,
-            page: reply.map(|Json(page)| page).map_err(NoAnswer::from),
+            reply: reply.map(|Json(page)| page).map_err(NoAnswer::from),
             waited: asked..self.world.wall_time(),
         }
     }

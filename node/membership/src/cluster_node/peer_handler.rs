@@ -102,7 +102,7 @@ impl PeerHandler for ClusterPeerHandler {
         cluster_node
             .gossip
             .view()
-            .of_region(region)
+            .for_region(region)
             .filter(|member| member.is_alive())
             .map(|member| member.info.address)
             .collect()
@@ -341,7 +341,7 @@ impl ClusterNode {
             self.world.wall_time(),
             [self.world.random_u64(), self.world.random_u64()],
         );
-        let response = pages.page(ask.path, ask.query, request_id).await;
+        let response = pages.handle(ask.path, ask.query, request_id).await;
         let content_type = response
             .headers()
             .get(http::header::CONTENT_TYPE)

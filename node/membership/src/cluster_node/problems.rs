@@ -46,7 +46,7 @@ impl ClusterNode {
         self.report_expiries(found);
         self.report_outdated_secret(found);
 
-        let matrix = VisibilityMatrix::of(&self.gossip.view());
+        let matrix = VisibilityMatrix::from_view(&self.gossip.view());
         let is_alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);
         for (by, cells) in matrix.rows.iter().filter(|(by, _)| is_alive(by)) {
             for (name, cell) in matrix.names.iter().zip(cells.iter().flatten()) {

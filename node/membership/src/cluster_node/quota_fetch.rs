@@ -170,7 +170,7 @@ impl ClusterNode {
             let answers = self.ask_all_members(SEES_PATH, "").await;
             if answers.iter().all(|answer| {
                 answer
-                    .page
+                    .reply
                     .as_ref()
                     .is_ok_and(|page| mutual_view::matches_page(&view, page))
             }) {

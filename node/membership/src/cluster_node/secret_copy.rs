@@ -20,10 +20,10 @@ pub struct KubernetesSecret {
 
 impl KubernetesSecret {
     /// The chart names the Secret as NAMESPACE/NAME.
-    pub fn of_pod(environment: &HashMap<String, String>) -> Option<Self> {
+    pub fn for_pod(environment: &HashMap<String, String>) -> Option<Self> {
         let (namespace, name) = environment.get("SHOAL_REGION_SECRET")?.split_once('/')?;
         Some(Self {
-            server: ApiServer::of_pod(environment)?,
+            server: ApiServer::for_pod(environment)?,
             path: format!("/api/v1/namespaces/{namespace}/secrets/{name}"),
         })
     }

@@ -81,7 +81,7 @@ impl ClusterNode {
 
             tokio::select! {
                 biased;
-                () = environment.tickets.made.notified() => told.clear(),
+                () = environment.tickets.created.notified() => told.clear(),
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(TICK) => {}
             }

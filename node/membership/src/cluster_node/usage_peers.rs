@@ -58,7 +58,7 @@ impl UsagePeers for ClusterNode {
     fn gone(&self) -> Vec<(Arc<str>, String)> {
         self.gone_members(self.world.now())
             .into_iter()
-            .filter_map(|answer| Some((answer.member, answer.page.err()?.to_string())))
+            .filter_map(|answer| Some((answer.member, answer.reply.err()?.to_string())))
             .collect()
     }
 

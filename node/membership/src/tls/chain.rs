@@ -25,7 +25,7 @@ pub(super) fn read(
     Ok(PeerCertificate {
         node: identity.node,
         region: identity.region,
-        id: CertificateId::of(own),
+        id: CertificateId::from_der(own),
         authorities,
     })
 }
@@ -40,11 +40,11 @@ pub fn peer_certificate(
 }
 
 fn id_of(authority: &[u8]) -> AuthorityId {
-    let made = CertificateValidity::of(authority)
+    let made = CertificateValidity::from_certificate(authority)
         .and_then(|validity| validity.not_before.duration_since(UNIX_EPOCH).ok());
     AuthorityId {
-        certificate: CertificateId::of(authority),
-        made: made.unwrap_or_default().as_secs(),
+        certificate: CertificateId::from_der(authority),
+        created_at: made.unwrap_or_default().as_secs(),
     }
 }
 
@@ -67,6 +67,6 @@ pub fn validities(pem: &str) -> Vec<CertificateValidity> {
     certificates(pem)
         .iter()
         .flatten()
-        .filter_map(|it| CertificateValidity::of(it))
+        .filter_map(|it| CertificateValidity::from_certificate(it))
         .collect()
 }

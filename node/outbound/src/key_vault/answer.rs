@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    fn of_secret(what: impl fmt::Display) -> Self {
+    fn from_secret(what: impl fmt::Display) -> Self {
         Self {
             what: VaultError::Other(what.to_string()),
             extent: FailureExtent::Secret,
@@ -107,7 +107,7 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
         .as_str()
         .ok_or_else(|| Failure::away("the vault's response is missing `value`"))?;
     if value.is_empty() {
-        return Err(Failure::of_secret("the secret is empty"));
+        return Err(Failure::from_secret("the secret is empty"));
     }
 
     if members["contentType"]
@@ -132,10 +132,10 @@ fn first_line(text: &str) -> String {
 fn pem_of_archive(value: &str) -> Result<String, Failure> {
     let encoded: String = value.split_whitespace().collect();
     let bytes = STANDARD.decode(encoded).map_err(|_| {
-        Failure::of_secret("the secret has content type PKCS #12 but is not valid base64")
+        Failure::from_secret("the secret has content type PKCS #12 but is not valid base64")
     })?;
     let unreadable = |error| {
-        Failure::of_secret(format_args!(
+        Failure::from_secret(format_args!(
             "the secret must be a PKCS #12 archive without a password: {error}"
         ))
     };

@@ -11,7 +11,7 @@ use config::{
     EndpointProtocol, EndpointTls, KeyVaultAccess, Secret, UpstreamCredentials, VaultSecret,
 };
 use http::Request;
-use real_world::{resolve::NameServers, run_apart};
+use real_world::{resolve::NameServers, run_on_own_thread};
 use std::{path::Path, sync::Arc, time::Duration};
 use tls::{SystemRoots, UpstreamTls};
 
@@ -64,7 +64,7 @@ impl VaultClient {
                  errors in the node's configuration file",
             )
         })?;
-        run_apart(client.fetch(secret, world)).map_err(Failure::away)?
+        run_on_own_thread(client.fetch(secret, world)).map_err(Failure::away)?
     }
 
     async fn fetch(&mut self, secret: &VaultSecret, world: &dyn World) -> Result<Secret, Failure> {
@@ -132,7 +132,7 @@ impl VaultClient {
             return Arc::clone(tokens);
         }
 
-        let tokens = TokenKeeper::of(&credentials, None, world.now())
+        let tokens = TokenKeeper::new(&credentials, None, world.now())
             .expect("the configuration takes only credentials with tokens");
         self.tokens.push((credentials, Arc::clone(&tokens)));
         tokens

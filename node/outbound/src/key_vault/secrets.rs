@@ -280,7 +280,7 @@ impl Secrets {
         refresh: Duration,
         now: Instant,
         wall: SystemTime,
-        chance: u64,
+        random_bits: u64,
     ) -> Option<String> {
         let retry = |failures: u32| doubled(RETRY_MIN, failures, RETRY_MAX).min(refresh);
         match answer
@@ -323,7 +323,8 @@ impl Secrets {
             }
             Ok(value) => {
                 // Nodes that have started together do not go on asking together.
-                entry.due = Some(now + refresh.mul_f64(1.0 - (chance % 1000) as f64 / 10_000.0));
+                entry.due =
+                    Some(now + refresh.mul_f64(1.0 - (random_bits % 1000) as f64 / 10_000.0));
                 let old = entry.copy.replace(SecretCopy {
                     value: value.clone(),
                     confirmed: wall,

@@ -95,7 +95,8 @@ impl PodWatches {
         };
 
         let is_known = |pods: &Option<Arc<ServicePods>>| {
-            pods.as_ref().is_some_and(|pods| pods.trouble().is_none())
+            pods.as_ref()
+                .is_some_and(|pods| pods.last_error().is_none())
         };
         let answered = join_all(
             new.into_iter()

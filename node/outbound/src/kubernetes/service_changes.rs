@@ -86,7 +86,7 @@ impl ServiceChanges {
                 .pods
                 .borrow()
                 .as_ref()
-                .is_some_and(|pods| pods.trouble().is_none());
+                .is_some_and(|pods| pods.last_error().is_none());
             refusals = if is_forbidden && has_pods {
                 refusals + 1
             } else {

@@ -152,7 +152,7 @@ impl ServiceWatch {
 
         // Not after the list: an account that may list but not watch would be reported again with
         // each attempt.
-        self.change(ServicePods::end_trouble);
+        self.change(ServicePods::clear_error);
         self.report_existence();
         let mut heard = self.world.now();
         loop {
@@ -263,7 +263,7 @@ impl ServiceWatch {
     fn report(&self, error: &ApiError) {
         let why = error.to_string();
         let now = self.world.now();
-        self.change(|pods| pods.set_trouble(&why, now));
+        self.change(|pods| pods.set_error(&why, now));
 
         let scope = if error.is_forbidden() {
             OutageScope::Service

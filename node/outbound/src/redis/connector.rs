@@ -74,7 +74,7 @@ impl RedisStore {
             };
 
             tokens = settings.credentials.as_ref().and_then(|credentials| {
-                TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now())
+                TokenKeeper::new(credentials, tokens.as_ref(), dialer.world.now())
             });
 
             let sign_in = SignIn {

@@ -177,7 +177,7 @@ pub fn check_files(
     let tokens = settings
         .credentials
         .as_ref()
-        .and_then(|credentials| TokenKeeper::of(credentials, None, world.now()));
+        .and_then(|credentials| TokenKeeper::new(credentials, None, world.now()));
     tokens.map_or(Ok(()), |tokens| {
         tokens.load_tls(roots, &read, wall).map(drop)
     })

@@ -54,7 +54,7 @@ const TTL_MAX: Duration = Duration::from_secs(5 * 60);
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
 
 /// A token that is refused this close to its end counts as expired, because clocks differ.
-const CLOCKS_APART: Duration = Duration::from_secs(5);
+const CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// How the value begins that holds the place of a token which is yet to be attached.
 const STAND_IN: &str = "Pending ";
@@ -251,7 +251,7 @@ impl Exchanger {
             }
             Err(failure) => {
                 let fault = failure.fault;
-                let has_expired = subject_lasts <= CLOCKS_APART;
+                let has_expired = subject_lasts <= CLOCK_SKEW;
                 let caller = (!has_expired).then_some(&subject.identity.credential);
                 lock(&self.state.health).failed(failure, caller, world.now());
 
@@ -328,7 +328,7 @@ impl Exchanger {
                 .or_default()
                 .note(&response, world);
             pauses.retain(|_, pause| pause.is_on(world.now()));
-            return Err(ExchangeFailure::of_response(&response, &proof));
+            return Err(ExchangeFailure::for_response(&response, &proof));
         }
 
         let issued = read_token(&response, world.wall_time());

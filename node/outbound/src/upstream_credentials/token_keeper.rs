@@ -60,12 +60,12 @@ impl TokenState {
 impl TokenKeeper {
     /// Creates the token keeper for these credentials. Returns `before` if its tokens are issued
     /// for the same settings, and `None` for credentials with a fixed value.
-    pub fn of(
+    pub fn new(
         credentials: &UpstreamCredentials,
         before: Option<&Arc<Self>>,
         now: Instant,
     ) -> Option<Arc<Self>> {
-        let grant = TokenGrant::of(credentials)?;
+        let grant = TokenGrant::from_credentials(credentials)?;
         if let Some(before) = before.filter(|before| before.grant == grant) {
             return Some(before.clone());
         }

@@ -1,7 +1,7 @@
 //! Builds the HTTP requests that fetch access tokens, following the OAuth standards and Microsoft's
 //! documentation.
 
-use crate::client_proof::ShownProof;
+use crate::client_proof::PresentedProof;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use cluster::url_secrets;
@@ -25,7 +25,7 @@ pub(super) enum TokenGrant {
 impl TokenGrant {
     /// Returns the grant by which these credentials get tokens, or `None` for credentials with a
     /// fixed value.
-    pub(super) fn of(credentials: &UpstreamCredentials) -> Option<Self> {
+    pub(super) fn from_credentials(credentials: &UpstreamCredentials) -> Option<Self> {
         match credentials {
             UpstreamCredentials::Basic { .. }
             | UpstreamCredentials::Header { .. }
@@ -112,7 +112,7 @@ fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>
         .map(|(name, value)| (&**name, parameter_text(value)));
     fields.extend(further.filter(|(name, _)| *name != "grant_type"));
 
-    ShownProof::of_secret(&client.client_id, &client.client_secret, client.secret_in)
+    PresentedProof::from_secret(&client.client_id, &client.client_secret, client.secret_in)
         .post(&client.token_url, &fields)
 }
 
@@ -167,7 +167,7 @@ fn federated_token(
         ("grant_type", "client_credentials"),
         ("scope", &identity.scopes.join(" ")),
     ];
-    ShownProof::of_assertion(&identity.client_id, assertion.reveal()).post(&url, &fields)
+    PresentedProof::from_assertion(&identity.client_id, assertion.reveal()).post(&url, &fields)
 }
 
 pub(crate) fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {

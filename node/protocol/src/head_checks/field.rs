@@ -40,7 +40,7 @@ pub(super) enum FieldKind {
 
 impl FieldKind {
     /// Classifies a header by its name, which must be in lower case.
-    pub(super) fn of(name: &str) -> Self {
+    pub(super) fn from_name(name: &str) -> Self {
         match (name.as_bytes()[0], name) {
             (b'h', "host") => Self::Host,
             (b'h', "http2-settings") => Self::Http2Settings,
@@ -58,12 +58,12 @@ impl FieldKind {
             (b'u', "upgrade") => Self::Upgrade,
             (b'e', "expect") => Self::Expect,
             (b'f', "forwarded") => Self::Origin,
-            (b'x', _) => Self::of_extension(name),
+            (b'x', _) => Self::from_extension(name),
             _ => Self::Ordinary,
         }
     }
 
-    fn of_extension(name: &str) -> Self {
+    fn from_extension(name: &str) -> Self {
         match name {
             "x-real-ip" => Self::Origin,
             _ if name.starts_with("x-forwarded-") => Self::Origin,
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn every_removed_header_is_recognised_by_its_name() {
         for (field, name) in HOP_BY_HOP {
-            assert_eq!(FieldKind::of(name), field, "{name}");
+            assert_eq!(FieldKind::from_name(name), field, "{name}");
         }
     }
 }

@@ -513,7 +513,7 @@ proptest! {
             strip_request(&mut parts.headers, &head);
             for (name, value) in &parts.headers {
                 let kept = matches!(
-                    FieldKind::of(name.as_str()),
+                    FieldKind::from_name(name.as_str()),
                     FieldKind::Ordinary | FieldKind::Host
                 ) || (name == TE && value == "trailers");
                 prop_assert!(kept, "{} is left", name);

@@ -41,7 +41,7 @@ pub fn hyphened(name: &HeaderName) -> String {
 
 /// Whether shoal sets, removes or interprets a header of this name on every route.
 pub fn is_reserved(hyphened: &str) -> bool {
-    !matches!(FieldKind::of(hyphened), FieldKind::Ordinary) || hyphened == "x-request-id"
+    !matches!(FieldKind::from_name(hyphened), FieldKind::Ordinary) || hyphened == "x-request-id"
 }
 
 /// Removes the headers that an endpoint could mistake for one of `names`, because they have `_` or

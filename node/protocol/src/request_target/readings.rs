@@ -77,7 +77,7 @@ pub struct PathReadings {
 impl PathReadings {
     /// Lists the ways in which endpoints may read a path. Returns `None` if they exceed
     /// `READINGS_MAX` or `BYTES_MAX`.
-    pub fn of(path: &str) -> Option<Self> {
+    pub fn from_path(path: &str) -> Option<Self> {
         let mut all = vec![respelled(path)];
         let mut bytes = 0;
         let mut next = 0;
@@ -116,7 +116,7 @@ pub struct StableStart {
 }
 
 impl StableStart {
-    pub fn of(path: &str) -> Self {
+    pub fn from_path(path: &str) -> Self {
         let mut path = respelled(path);
         let may_hide_dots =
             |byte: u8| is_unreserved(byte) || byte == b'%' || byte.is_ascii_control();
@@ -327,7 +327,7 @@ mod tests {
             ("/admin/../public", "/admin/../public"),
             ("/%70ublic", "/%70ublic"),
         ] {
-            let readings = PathReadings::of(sent).expect("there are few").all;
+            let readings = PathReadings::from_path(sent).expect("there are few").all;
             assert!(
                 readings.iter().any(|reading| reading == read),
                 "{sent}: {readings:?}"
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn escapes_of_ordinary_characters_make_no_other_reading() {
         assert_eq!(
-            PathReadings::of("/caf%c3%a9/a%20b%3a|")
+            PathReadings::from_path("/caf%c3%a9/a%20b%3a|")
                 .expect("there is one")
                 .all,
             ["/caf%C3%A9/a%20b:%7C"]
@@ -347,8 +347,8 @@ mod tests {
 
     #[test]
     fn a_path_with_too_many_readings_has_no_list() {
-        assert!(PathReadings::of(&format!("/%{}2F", "25".repeat(30_000))).is_none());
-        assert!(PathReadings::of("/a/%2e%2e/b;c%3Bd/e%2Ff%5Cg\\h//i%09j/%252Fk").is_none());
+        assert!(PathReadings::from_path(&format!("/%{}2F", "25".repeat(30_000))).is_none());
+        assert!(PathReadings::from_path("/a/%2e%2e/b;c%3Bd/e%2Ff%5Cg\\h//i%09j/%252Fk").is_none());
     }
 
     fn paths() -> impl Strategy<Value = String> {
@@ -363,8 +363,8 @@ mod tests {
     proptest! {
         #[test]
         fn all_readings_begin_with_the_stable_start(path in paths()) {
-            let start = StableStart::of(&path);
-            for readings in PathReadings::of(&path).iter() {
+            let start = StableStart::from_path(&path);
+            for readings in PathReadings::from_path(&path).iter() {
                 prop_assert!(start.may_climb || !readings.leaves_root);
 
                 for reading in &readings.all {

@@ -63,7 +63,7 @@ impl QueueFiles {
             )?;
         }
 
-        self.books.discarded += if replays { 0 } else { letters.len() as u64 };
+        self.counters.discarded += if replays { 0 } else { letters.len() as u64 };
         for (at, _) in letters.iter() {
             self.take_away(true, *at);
         }
@@ -82,7 +82,7 @@ impl QueueFiles {
     ) -> io::Result<(u64, Position)> {
         let (mut messages, next) = self.look(false, from)?;
         messages.retain(|(at, message)| *at < end && id.is_none_or(|id| id == message.envelope.id));
-        self.books.discarded += messages.len() as u64;
+        self.counters.discarded += messages.len() as u64;
         for (at, _) in messages.iter() {
             self.take_away(false, *at);
         }
@@ -131,7 +131,7 @@ impl QueueFiles {
             )?;
         }
 
-        self.books.taken += messages.len() as u64;
+        self.counters.taken += messages.len() as u64;
         Ok(true)
     }
 
@@ -148,7 +148,7 @@ impl QueueFiles {
             .read_one(*at)?
             .is_some()
             {
-                self.books.taken = self.books.taken.saturating_sub(1);
+                self.counters.taken = self.counters.taken.saturating_sub(1);
                 self.take_away(is_dead, *at);
             }
         }

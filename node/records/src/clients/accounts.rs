@@ -77,7 +77,7 @@ impl From<ChangeError> for AccountRefusal {
 
 impl Account {
     /// Returns the account of a caller whose claims a provider for `issuer` has verified.
-    pub fn of(issuer: &TokenIssuer, claims: &Claims) -> Option<Self> {
+    pub fn new(issuer: &TokenIssuer, claims: &Claims) -> Option<Self> {
         let issuer = match issuer {
             TokenIssuer::Any => return None,
             TokenIssuer::Exact(issuer) => issuer.to_string(),
@@ -149,7 +149,9 @@ impl Account {
                 ))
             })
             .collect();
-        keys.sort_by(|(_, one), (_, other)| (&other.made, &other.id).cmp(&(&one.made, &one.id)));
+        keys.sort_by(|(_, one), (_, other)| {
+            (&other.created_at, &other.id).cmp(&(&one.created_at, &one.id))
+        });
 
         Ok(keys)
     }
@@ -237,7 +239,7 @@ impl Account {
             )
         });
         if proofs
-            .filter(|proof| proof.made + DAY_MS > unix_millis(wall))
+            .filter(|proof| proof.created_at + DAY_MS > unix_millis(wall))
             .count()
             >= NEW_KEYS_MAX
         {
@@ -254,10 +256,10 @@ impl Account {
             edits.push(edit);
         }
 
-        let id = ApiKeyId::new(u128::from_be_bytes(records.chance()));
+        let id = ApiKeyId::new(u128::from_be_bytes(records.random_bits()));
         let generated = records
             .keys
-            .generate("live", id, &records.chance())
+            .generate("live", id, &records.random_bits())
             .ok_or(AccountRefusal::NotStored)?;
 
         let terms = ApiKeyTerms {

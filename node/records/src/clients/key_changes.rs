@@ -2,8 +2,8 @@
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, apply_edits, changed_key, changes, check_may_change,
-    end_of, find_key, first, format_date, made_before, new_key_id, record_of, store_key, unchanged,
-    unready,
+    created_before, end_of, find_key, first, format_date, new_key_id, record_of, store_key,
+    unchanged, unready,
 };
 use crate::{ReplicatedRecords, previous_release};
 use actors::credentials::{
@@ -28,13 +28,13 @@ pub fn rotate(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
     let wall = records.wall();
-    let (new, wish) = new_key_id(
+    let (new, command_hash) = new_key_id(
         records,
         format!("rotate {id} {}", overlap.as_millis()).as_bytes(),
         context,
     )?;
 
-    if let Some(mut done) = made_before(records, new, wish.as_ref())? {
+    if let Some(mut done) = created_before(records, new, command_hash.as_ref())? {
         let old = find_key(records, id, false).map(|record| ApiKeyTerms::from_record(&record));
         done.reply.replaces = Some(ReplacedApiKey {
             id: id.into(),
@@ -48,7 +48,7 @@ pub fn rotate(
         .ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
     let generated = records
         .keys
-        .generate(&proof.env, new, &records.chance())
+        .generate(&proof.env, new, &records.random_bits())
         .ok_or_else(unready)?;
 
     let terms = ApiKeyTerms::from_record(&before);
@@ -65,7 +65,7 @@ pub fn rotate(
 
     let owner = RecordId::parse(&proof.owner).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
     let proof = ApiKeyProof {
-        wish,
+        command_hash,
         is_secret: proof.is_secret,
         ..generated.to_proof(proof.client, owner, proof.env, wall)
     };

@@ -53,7 +53,7 @@ pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKey
         env: proof.env,
         source: proof.source,
         state: state.into(),
-        made: format_date(UNIX_EPOCH + Duration::from_millis(proof.made)),
+        created_at: format_date(UNIX_EPOCH + Duration::from_millis(proof.created_at)),
         expires: terms.expires_at().map(format_date),
         name: terms.name,
         scopes: terms.scopes,

@@ -2,8 +2,8 @@
 //! keys, but no route accepts them.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, first, format_date,
-    key_changes::retirement, key_report, made_before, name, new_key_id, store_key, unready,
+    AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, created_before, first,
+    format_date, key_changes::retirement, key_report, name, new_key_id, store_key, unready,
 };
 use crate::ReplicatedRecords;
 use actors::credentials::record_content::{
@@ -31,12 +31,12 @@ pub fn renew_secret(
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
     let wall = records.wall();
     let client: Arc<str> = name("client", client)?.into();
-    let (id, wish) = new_key_id(
+    let (id, command_hash) = new_key_id(
         records,
         &[b"secret ", client.as_bytes(), b" ", body].concat(),
         context,
     )?;
-    if let Some(before) = made_before(records, id, wish.as_ref())? {
+    if let Some(before) = created_before(records, id, command_hash.as_ref())? {
         return Ok(before);
     }
 
@@ -79,11 +79,11 @@ pub fn renew_secret(
 
     let generated = records
         .keys
-        .generate(SECRET_ENV, id, &records.chance())
+        .generate(SECRET_ENV, id, &records.random_bits())
         .ok_or_else(unready)?;
 
     let proof = ApiKeyProof {
-        wish,
+        command_hash,
         is_secret: true,
         ..generated.to_proof(client, owner, SECRET_ENV.into(), wall)
     };
@@ -117,7 +117,7 @@ fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiK
             Some((
                 proof_of(&record)
                     .filter(|proof| *proof.owner == *owner)?
-                    .made,
+                    .created_at,
                 record,
             ))
         })

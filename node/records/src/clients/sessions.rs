@@ -45,7 +45,7 @@ pub fn sign_in(
     let id = free_id(records, *record)?;
     let generated = records
         .keys
-        .generate(OPERATOR_ENV, id, &records.chance())
+        .generate(OPERATOR_ENV, id, &records.random_bits())
         .ok_or_else(unready)?;
     let proof = generated.to_proof(client.name.clone(), *record, OPERATOR_ENV.into(), wall);
     let terms = ApiKeyTerms {
@@ -84,7 +84,7 @@ fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, Chan
         }
 
         let made = from_json(record.content(API_KEY_PROOF_GROUP))
-            .map_or(0, |proof: ApiKeyProof| proof.made);
+            .map_or(0, |proof: ApiKeyProof| proof.created_at);
         if is_over(&record, records.wall()) {
             return Ok(id);
         }

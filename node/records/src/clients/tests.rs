@@ -51,7 +51,7 @@ impl Fixture {
     }
 
     fn password(&self) -> HashedPassword {
-        HashedPassword::of(&self.0, "correct horse").expect("a password")
+        HashedPassword::new(&self.0, "correct horse").expect("a password")
     }
 
     fn renew_secret(&self, client: &str, change: Value) -> Value {

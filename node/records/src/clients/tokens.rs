@@ -2,8 +2,8 @@
 //! them.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, PEER, apply_edits, changed_key, end_of, first,
-    key_report, made_before, new_key_id, record_of, sessions, store_key, unready,
+    AppliedChange, ChangeContext, ChangeError, PEER, apply_edits, changed_key, created_before,
+    end_of, first, key_report, new_key_id, record_of, sessions, store_key, unready,
 };
 use crate::ReplicatedRecords;
 use actors::credentials::{
@@ -44,20 +44,20 @@ pub fn create_token(
         );
     }
 
-    let (id, wish) = new_key_id(records, &[b"token ", body].concat(), context)?;
-    if let Some(before) = made_before(records, id, wish.as_ref())? {
+    let (id, command_hash) = new_key_id(records, &[b"token ", body].concat(), context)?;
+    if let Some(before) = created_before(records, id, command_hash.as_ref())? {
         return Ok(before);
     }
 
     let generated = records
         .keys
-        .generate(OPERATOR_ENV, id, &records.chance())
+        .generate(OPERATOR_ENV, id, &records.random_bits())
         .ok_or_else(unready)?;
     check_operator_name(&name)?;
 
     let owner = token_owner(&name);
     let proof = ApiKeyProof {
-        wish,
+        command_hash,
         ..generated.to_proof(name, owner, OPERATOR_ENV.into(), wall)
     };
 
@@ -71,7 +71,7 @@ pub fn create_token(
 /// Returns the placeholder owner id for an admin API token that belongs to no user. Names of
 /// clients have no slash, so no client has this id.
 pub(super) fn token_owner(name: &str) -> RecordId {
-    RecordId::of(
+    RecordId::from_name(
         RecordKind::CLIENT,
         format!("{OPERATOR_ENV}/token/{name}").as_bytes(),
     )
@@ -113,7 +113,7 @@ pub fn tokens(records: &ReplicatedRecords) -> Vec<ApiKeyReport> {
         .iter()
         .filter_map(|record| key_report(records, record))
         .collect();
-    tokens.sort_by(|a, b| (&a.client, &a.made).cmp(&(&b.client, &b.made)));
+    tokens.sort_by(|a, b| (&a.client, &a.created_at).cmp(&(&b.client, &b.created_at)));
     tokens
 }
 

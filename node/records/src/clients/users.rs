@@ -27,8 +27,8 @@ pub struct HashedPassword(String);
 impl HashedPassword {
     /// Hashes a new password. Takes some milliseconds, so it must not run on a thread that serves
     /// requests. The error states the rules for passwords.
-    pub fn of(records: &ReplicatedRecords, password: &str) -> Result<Self, ChangeError> {
-        hash_password(password, records.chance())
+    pub fn new(records: &ReplicatedRecords, password: &str) -> Result<Self, ChangeError> {
+        hash_password(password, records.random_bits())
             .map(Self)
             .map_err(ChangeError::Invalid)
     }

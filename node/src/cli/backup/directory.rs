@@ -18,7 +18,7 @@ pub(super) struct BackupDirectory(Vec<BackupFile>);
 pub(super) struct BackupFile {
     pub(super) path: PathBuf,
     pub(super) node: String,
-    pub(super) made: SystemTime,
+    pub(super) created_at: SystemTime,
     is_complete: bool,
 }
 
@@ -26,7 +26,7 @@ pub(super) fn file_name(label: &BackupLabel) -> String {
     format!(
         "shoal-{}-{}.backup",
         label.node,
-        label.made.replace([':', '-'], "")
+        label.created_at.replace([':', '-'], "")
     )
 }
 
@@ -39,7 +39,7 @@ pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
 impl BackupFile {
     /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup`
     /// has not named.
-    fn of(path: PathBuf) -> Option<Self> {
+    fn from_path(path: PathBuf) -> Option<Self> {
         let is_complete = match path.extension()?.to_str()? {
             "backup" => true,
             INCOMPLETE => false,
@@ -54,7 +54,7 @@ impl BackupFile {
 
         Some(Self {
             node: node.into(),
-            made: parse_time(time)?,
+            created_at: parse_time(time)?,
             is_complete,
             path,
         })
@@ -71,7 +71,7 @@ impl BackupDirectory {
         }
 
         match disk.list(directory) {
-            Ok(paths) => Ok(Some(Self::of(paths))),
+            Ok(paths) => Ok(Some(Self::from_paths(paths))),
             Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
             Err(error) => Err(refused(format!(
                 "cannot read {}: {error}",
@@ -80,9 +80,12 @@ impl BackupDirectory {
         }
     }
 
-    fn of(paths: Vec<PathBuf>) -> Self {
-        let mut files: Vec<BackupFile> = paths.into_iter().filter_map(BackupFile::of).collect();
-        files.sort_by_key(|file| file.made);
+    fn from_paths(paths: Vec<PathBuf>) -> Self {
+        let mut files: Vec<BackupFile> = paths
+            .into_iter()
+            .filter_map(BackupFile::from_path)
+            .collect();
+        files.sort_by_key(|file| file.created_at);
         Self(files)
     }
 
@@ -109,9 +112,9 @@ impl BackupDirectory {
         now: SystemTime,
     ) -> Option<SystemTime> {
         for file in self.newest_first(node) {
-            let age = now.duration_since(file.made);
+            let age = now.duration_since(file.created_at);
             if age.unwrap_or_else(|ahead| ahead.duration()) < every {
-                return Some(file.made);
+                return Some(file.created_at);
             }
         }
 
@@ -132,7 +135,7 @@ mod tests {
             "shoal-a-20270102T020000Z.incomplete",
             "shoal-a-20990101T020000Z.backup",
         ];
-        let directory = BackupDirectory::of(names.map(PathBuf::from).into());
+        let directory = BackupDirectory::from_paths(names.map(PathBuf::from).into());
         let now = parse_time("2027-01-02T03:00:00Z").expect("a time");
         let day = Duration::from_secs(86_400);
         assert_eq!(

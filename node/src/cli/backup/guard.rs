@@ -80,7 +80,7 @@ impl BackupJob<'_> {
 
         let newest = directory
             .newest_first(self.own_name())
-            .find(|file| file.made <= self.context.world.wall_time());
+            .find(|file| file.created_at <= self.context.world.wall_time());
         Ok(own.map(|file| &file.path) == newest.map(|file| &file.path))
     }
 
@@ -88,7 +88,7 @@ impl BackupJob<'_> {
     /// node without clients may be that node under a new name, after it has lost its state.
     fn replaces_unrelated_backup(&self, state: &Backup) -> bool {
         let node = &self.here.node;
-        let Ok(Some(label)) = BackupLabel::of_file(&*self.context.world.disk(), self.to) else {
+        let Ok(Some(label)) = BackupLabel::from_file(&*self.context.world.disk(), self.to) else {
             return false;
         };
 
@@ -107,7 +107,7 @@ impl BackupJob<'_> {
         for file in files {
             // A backup with a time in the future may be older than the next one.
             if self.compare_with(&file.path, author, state)?
-                && file.made <= self.context.world.wall_time()
+                && file.created_at <= self.context.world.wall_time()
             {
                 return Ok(Some(file));
             }
@@ -129,7 +129,7 @@ impl BackupJob<'_> {
         let report = BackupReport::read(&*self.context.world.disk(), &self.here.directory).ok()?;
         let made = report
             .filter(|report| std::path::absolute(self.to).is_ok_and(|to| to == report.to))?
-            .made?;
+            .created_at?;
         UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }
 
@@ -148,7 +148,7 @@ impl BackupJob<'_> {
             is_own || label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name)
         };
 
-        let read = BackupLabel::of_file(&*disk, file)
+        let read = BackupLabel::from_file(&*disk, file)
             .and_then(|label| {
                 label
                     .filter(is_related)
@@ -179,13 +179,13 @@ impl BackupJob<'_> {
                 Some(loss) => format!(
                     "the node's state is missing data ({loss}) that is in the backup taken at {}, \
                      so that backup remains the latest",
-                    label.made
+                    label.created_at
                 ),
                 None => return Ok(true),
             },
             Err(BackupError::Passphrase | BackupError::Format(_)) => {
                 if author == Author::Peer
-                    || parse_time(&label.made).is_some_and(|made| {
+                    || parse_time(&label.created_at).is_some_and(|made| {
                         state.is_older_than(made)
                             || !state.has_had_clients() && self.last_reported() >= Some(made)
                     })
@@ -197,7 +197,7 @@ impl BackupJob<'_> {
                     "the node's state may have been lost: none of its data predates the backup \
                      taken at {}; cannot verify this because that backup uses a different \
                      passphrase or format",
-                    label.made
+                    label.created_at
                 )
             }
             Err(_) => return Ok(false),

@@ -97,7 +97,7 @@ impl BackupJob<'_> {
             cluster,
             region: node.region.clone(),
             node: node.name.clone(),
-            made: format_date(made),
+            created_at: format_date(made),
         };
         let file = if directory.is_some() {
             self.to.join(directory::file_name(&label))

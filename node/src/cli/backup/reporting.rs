@@ -153,7 +153,7 @@ fn next_report(
     Some(match outcome {
         Outcome::Pending => report,
         Outcome::Created(at) => BackupReport {
-            made: Some(unix_seconds(at)),
+            created_at: Some(unix_seconds(at)),
             failure: None,
             loss: None,
             ..report

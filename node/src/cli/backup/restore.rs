@@ -223,7 +223,7 @@ pub(crate) fn restore(
             writeln!(
                 terminal.out,
                 "backup of {of}, taken at {}, with {} records",
-                label.made,
+                label.created_at,
                 backup.len()
             )?;
             write!(terminal.out, "{}", contents(&backup))?;
@@ -357,7 +357,7 @@ fn note_restore(
     let path = format!("{}/{HISTORY_FILE}", usage::DIRECTORY);
     let now = unix_seconds(context.world.wall_time());
     let made = label
-        .made
+        .created_at
         .parse::<jiff::Timestamp>()
         .map_or(now, |time| time.as_second().try_into().unwrap_or_default());
 

@@ -60,7 +60,7 @@ pub(super) fn create(
 ) -> Result<Exit, CliError> {
     check_label("cluster name", &args.cluster)?;
     let life = certificate_life(args.certificate_life)?;
-    let files = NewFiles::of(args)?;
+    let files = NewFiles::from_args(args)?;
     files.refuse_existing(context)?;
 
     let wall = context.world.wall_time();
@@ -131,7 +131,7 @@ fn existing_root(
 }
 
 impl<'a> NewFiles<'a> {
-    fn of(args: &'a Args) -> Result<Self, CliError> {
+    fn from_args(args: &'a Args) -> Result<Self, CliError> {
         let directory = args.dir.strip_prefix(".").unwrap_or(&args.dir);
         let mut secrets = BTreeMap::new();
         for region in &args.region {

@@ -70,8 +70,8 @@ impl DemoButtons {
 impl DemoControl for DemoButtons {
     fn state(&self) -> DemoState {
         let counts = |responses: &StatusCounts| DemoSpikeCounts {
-            served: responses.of(2),
-            refused: responses.of(5),
+            served: responses.get(2),
+            refused: responses.get(5),
         };
 
         DemoState {
@@ -80,7 +80,7 @@ impl DemoControl for DemoButtons {
             admitted: REGIONS
                 .iter()
                 .zip(&self.flooded)
-                .map(|(region, responses)| (region.to_string(), responses.of(2)))
+                .map(|(region, responses)| (region.to_string(), responses.get(2)))
                 .collect(),
             spiked: Arc::strong_count(&self.spikes) > 1,
             shop: SPIKE_ROUTES

@@ -92,11 +92,11 @@ struct DemoReply {
 
 /// Sends a command to a running demo and prints its reply.
 pub(super) async fn send_command(
-    wish: &DemoCommand,
+    demo_command: &DemoCommand,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let (line, &ControlArgs { at, output }) = wish.line();
+    let (line, &ControlArgs { at, output }) = demo_command.line();
     let said = timeout(TIMEOUT, async {
         let mut stream = context.world.connect(at).await?;
         stream.write_all(format!("{line}\n").as_bytes()).await?;

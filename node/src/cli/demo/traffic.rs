@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct StatusCounts([AtomicU64; 6]);
 
 impl StatusCounts {
-    pub(super) fn of(&self, class: u16) -> u64 {
+    pub(super) fn get(&self, class: u16) -> u64 {
         self.0[usize::from(class)].load(Relaxed)
     }
 
@@ -134,9 +134,9 @@ pub(super) fn search_request(_: u64, host: &HeaderValue) -> Request<Empty<Bytes>
 
 /// Builds a random request of the demo's background traffic: mostly for the catalog, some for
 /// orders, and a few that match no route.
-pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
-    let draw = chance % 20;
-    let number = chance >> 32 & 7;
+pub(super) fn mixed_request(random_bits: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
+    let draw = random_bits % 20;
+    let number = random_bits >> 32 & 7;
     let path = match draw {
         0..=7 => format!("/v1/catalog/{number}"),
         8..=9 => format!("/v1/news/{number}"),
@@ -158,11 +158,11 @@ pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<By
 /// Builds a request of a random client. Each client calls a different version of the same API.
 pub(super) fn versioned_request(
     keys: &[(&'static str, HeaderValue)],
-    chance: u64,
+    random_bits: u64,
     host: &HeaderValue,
 ) -> Request<Empty<Bytes>> {
-    let (version, key) = &keys[chance as usize % keys.len()];
-    let request = Request::get(format!("/{version}/stock/{}", chance >> 32 & 7))
+    let (version, key) = &keys[random_bits as usize % keys.len()];
+    let request = Request::get(format!("/{version}/stock/{}", random_bits >> 32 & 7))
         .header(header::HOST, host)
         .header("x-api-key", key);
     request

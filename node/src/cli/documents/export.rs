@@ -157,7 +157,7 @@ pub(crate) fn export(
     write_file(&directory.join(INDEX), text.as_bytes(), context)?;
     let written: String = files
         .iter()
-        .map(|(path, bytes)| format!("{}  {}\n", BlobId::of(bytes), path.display()))
+        .map(|(path, bytes)| format!("{}  {}\n", BlobId::from_bytes(bytes), path.display()))
         .collect();
     write_file(&directory.join(WRITTEN), written.as_bytes(), context)?;
 
@@ -284,8 +284,8 @@ fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> 
         };
 
         [
-            BlobId::of(&content),
-            BlobId::of(&with_plain_line_ends(&content)),
+            BlobId::from_bytes(&content),
+            BlobId::from_bytes(&with_plain_line_ends(&content)),
         ]
         .contains(&BlobId::parse(hash)?)
         .then_some(path)

@@ -16,7 +16,7 @@ pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
             or_dash(&key.name),
             or_dash(&key.state),
             key.scopes.join(" "),
-            minute(&key.made),
+            minute(&key.created_at),
             minute(key.expires.as_deref().unwrap_or_default()),
             minute(key.last_used.as_deref().unwrap_or_default()),
             or_dash(&key.r#type),

@@ -43,7 +43,7 @@ impl Namespace {
             )
         };
 
-        let in_cluster = || Some(ApiServer::of_pod(&context.environment)?.url.to_string());
+        let in_cluster = || Some(ApiServer::for_pod(&context.environment)?.url.to_string());
         let url = args
             .server
             .clone()

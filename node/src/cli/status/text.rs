@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The width of the column that has `problem` or `note`.
 const MARGIN: usize = 9;
 
-pub(super) fn of(status: &Status) -> String {
+pub(super) fn render(status: &Status) -> String {
     // The incidents cover the other findings.
     let mut notes: Vec<_> = status.findings.iter().collect();
     notes.retain(|finding| finding.level == Severity::Note);

@@ -194,7 +194,7 @@ struct EndpointUse {
 }
 
 impl EndpointUse {
-    fn of(endpoint: &str, page: &ByMember<NamedUpstream>) -> Self {
+    fn new(endpoint: &str, page: &ByMember<NamedUpstream>) -> Self {
         let mut usage = Self::default();
         for (name, service) in &page.members {
             let Some(endpoint) = service.endpoint(endpoint) else {
@@ -238,7 +238,7 @@ fn wait_until_unused(
     let look = || {
         args.one
             .look(report, context)
-            .map(|page| EndpointUse::of(&report.endpoint, &page))
+            .map(|page| EndpointUse::new(&report.endpoint, &page))
     };
 
     let mut usage = look()?;
@@ -445,7 +445,7 @@ mod tests {
             "silent": [{ "name": "f", "why": "it is gone" }],
         });
 
-        let usage = EndpointUse::of("x:1", &serde_json::from_value(page).expect("a page"));
+        let usage = EndpointUse::new("x:1", &serde_json::from_value(page).expect("a page"));
         let expected = [
             "b has 2 requests in flight and 1 connection",
             "c has 0 requests in flight and 1 connection",

@@ -200,7 +200,10 @@ impl AccessLogPolicy {
 
         let is_written = log.to != AccessLogTarget::Off;
         let (success, errors) = if is_written || is_exported {
-            (SamplingRate::of(log.success), SamplingRate::of(log.errors))
+            (
+                SamplingRate::from_ratio(log.success),
+                SamplingRate::from_ratio(log.errors),
+            )
         } else {
             (SamplingRate(0), SamplingRate(0))
         };
@@ -264,13 +267,13 @@ impl AccessLogPolicy {
 
     /// Whether to log a request. A request that the node has refused counts as an error whatever
     /// its status, which is always 200 for gRPC.
-    pub fn wants(&self, status: StatusCode, refused: bool, chance: u64) -> bool {
+    pub fn wants(&self, status: StatusCode, refused: bool, random_bits: u64) -> bool {
         let share = if status.as_u16() < 400 && !refused {
             self.success
         } else {
             self.errors
         };
-        chance >> 32 < share.0
+        random_bits >> 32 < share.0
     }
 
     /// Copies the request headers that the access log line may contain, because the request is gone
@@ -573,7 +576,7 @@ pub(super) fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> Vec<u
 }
 
 impl SamplingRate {
-    fn of(ratio: Ratio) -> Self {
+    fn from_ratio(ratio: Ratio) -> Self {
         Self((ratio.0 * (1u64 << 32) as f64).round() as u64)
     }
 }

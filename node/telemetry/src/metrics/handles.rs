@@ -63,7 +63,7 @@ pub(super) struct UsedRouteCells(Mutex<HashMap<RouteKey, Vec<Weak<RouteCells>>>>
 type RouteKey = (Arc<str>, Arc<str>);
 
 impl UsedRouteCells {
-    fn of(&self, route: &RouteKey) -> Vec<Arc<RouteCells>> {
+    fn get(&self, route: &RouteKey) -> Vec<Arc<RouteCells>> {
         let all = lock(&self.0);
         all.get(route)
             .into_iter()
@@ -138,12 +138,12 @@ impl RouteMetrics {
 
         let new = Self {
             metrics: metrics.clone(),
-            sample_slot: SampleSlot::of_route(&route),
+            sample_slot: SampleSlot::for_route(&route),
             route,
             template: template.into(),
             cells: OnceLock::new(),
         };
-        for earlier in metrics.route_cells.of(&new.key()) {
+        for earlier in metrics.route_cells.get(&new.key()) {
             new.continue_from(&earlier);
         }
         new

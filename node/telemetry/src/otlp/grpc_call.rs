@@ -37,7 +37,7 @@ impl GrpcStatus {
 
     /// Reads the gRPC status from headers or trailers. As in gRPC, a non-numeric value is an
     /// unknown error.
-    pub fn of(fields: &HeaderMap) -> Option<Self> {
+    pub fn from_fields(fields: &HeaderMap) -> Option<Self> {
         fields
             .get("grpc-status")
             .map(|value| Self::parse(value.as_bytes()).unwrap_or(Self::UNKNOWN))
@@ -56,7 +56,7 @@ impl GrpcStatus {
     /// Returns the failure that this status counts as for the endpoint, if any. Not all server
     /// errors count, because any caller can provoke `UNIMPLEMENTED` and `DEADLINE_EXCEEDED`.
     pub fn failure(self) -> Option<GrpcFailure> {
-        GrpcFailure::of_name(self.name())
+        GrpcFailure::from_name(self.name())
     }
 
     /// Whether the server is to blame. Other errors are those of the caller.

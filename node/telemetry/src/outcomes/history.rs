@@ -58,7 +58,7 @@ pub(super) struct History {
     last_request: Instant,
     last_success: Option<Instant>,
     /// The end of the first step of the current failures or interruption.
-    troubled_since: Option<Instant>,
+    failing_since: Option<Instant>,
     pub(super) shift: Option<Box<ShiftWatch>>,
     /// The end of the last step with requests.
     stepped_until: Instant,
@@ -130,7 +130,7 @@ impl History {
             counted_until: start,
             last_request: start,
             last_success: None,
-            troubled_since: None,
+            failing_since: None,
             shift: None,
             stepped_until: start,
             began: start,
@@ -245,9 +245,9 @@ impl History {
         }
 
         let (recent, failing) = (self.recent(time.end), self.failing_steps(time.end));
-        let is_troubled =
+        let is_failing =
             self.interruption.is_some() || verdict::has_failing_share(recent.counts, failing);
-        self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or(time.end));
+        self.failing_since = is_failing.then(|| self.failing_since.unwrap_or(time.end));
     }
 
     fn follow_shift(&mut self, step: Totals, time: &Range<Instant>, have_callers_left: bool) {
@@ -382,7 +382,7 @@ impl History {
                 .unwrap_or_default(),
             quiet_s: seconds_since(self.last_request),
             for_s: self
-                .troubled_since
+                .failing_since
                 .or(shifted_since)
                 .map_or(0, seconds_since),
             served_s_ago: self.last_success.map(seconds_since),
@@ -413,7 +413,7 @@ impl History {
         .then_some(silence)
     }
 
-    pub(super) fn has_had_trouble(&self) -> bool {
+    pub(super) fn has_had_failures(&self) -> bool {
         self.totals.counts.all() > self.totals.counts.served
     }
 

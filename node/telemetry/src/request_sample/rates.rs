@@ -45,7 +45,7 @@ impl SampleSlot {
 
     pub const NO_ROUTE: Self = Self(0);
 
-    pub fn of_route(id: &str) -> Self {
+    pub fn for_route(id: &str) -> Self {
         Self((1 + stable_hash(&[id.as_bytes()]) % (Self::COUNT as u64 - 1)) as u16)
     }
 

@@ -35,7 +35,7 @@ pub struct SampledRequest {
     pub weight: u32,
     /// The random number that chooses the service of a traffic `split`. It is kept so that it is
     /// the same under every configuration.
-    pub chance: u64,
+    pub random_bits: u64,
     pub listener: ListenerName,
     pub connection: ConnectionFacts,
     pub method: Method,

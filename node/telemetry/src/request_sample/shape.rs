@@ -32,7 +32,7 @@ pub enum BodyShape {
 
 impl FieldHash {
     /// Hashes the name of a field in a sampled request's body. `salt` differs between requests.
-    pub fn of(name: &str, salt: u64) -> Self {
+    pub fn new(name: &str, salt: u64) -> Self {
         Self(stable_hash(&[&salt.to_le_bytes(), name.as_bytes()]))
     }
 }

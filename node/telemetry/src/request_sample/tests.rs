@@ -24,7 +24,7 @@ impl Traffic {
     /// Offers `count` requests for a route to the sample. The route's id is used as the request
     /// target.
     fn send(&mut self, route: &str, count: u64) {
-        let slot = SampleSlot::of_route(route);
+        let slot = SampleSlot::for_route(route);
         for _ in 0..count {
             self.sent += 1;
             let Some(weight) = self
@@ -38,7 +38,7 @@ impl Traffic {
             let request = SampledRequest {
                 at: self.now,
                 weight,
-                chance: 0,
+                random_bits: 0,
                 listener: "main".into(),
                 connection: ConnectionFacts {
                     peer: [127, 0, 0, 1].into(),

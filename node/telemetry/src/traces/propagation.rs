@@ -60,16 +60,16 @@ fn flags(value: &[u8]) -> u8 {
         .map_or(0, |()| flags[0])
 }
 
-/// Whether a request is traced. `asked` is the caller's sampling decision, and `chance` is a random
+/// Whether a request is traced. `asked` is the caller's sampling decision, and `random_bits` is a random
 /// number.
 ///
 /// An untrusted caller cannot raise the sampling rate above `share`, because each traced request
 /// adds cost to all services behind shoal. It cannot choose which requests are sampled either, so
 /// the decision does not depend on the trace id.
-pub fn is_sampled(asked: Option<bool>, is_trusted: bool, share: Ratio, chance: u64) -> bool {
+pub fn is_sampled(asked: Option<bool>, is_trusted: bool, share: Ratio, random_bits: u64) -> bool {
     match asked {
         Some(asked) if is_trusted || !asked => asked,
-        _ => ((chance >> 11) as f64 / (1u64 << 53) as f64) < share.0,
+        _ => ((random_bits >> 11) as f64 / (1u64 << 53) as f64) < share.0,
     }
 }
 
@@ -198,7 +198,7 @@ mod tests {
     /// headers.
     fn forwarded(fields: &[(&'static str, &str)], is_sampled: bool) -> Vec<String> {
         let mut headers = headers(fields);
-        let trace = Trace::of(&headers, 0xa1, [0xa2, 0xa3]);
+        let trace = Trace::from_headers(&headers, 0xa1, [0xa2, 0xa3]);
         write_parent(&mut headers, &trace, trace.attempt_id(0), is_sampled);
         replace_parent(&mut headers, trace.attempt_id(0), trace.attempt_id(1));
 

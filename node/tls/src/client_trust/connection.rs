@@ -133,7 +133,9 @@ impl ClientTrust {
 
         let mut verdict = lock(&chain.verdict);
         if verdict.is_ok_and(|verdict| !self.still_holds(&verdict, wall)) {
-            *verdict = self.verify(own, others, wall).map_err(ChainRefusal::of);
+            *verdict = self
+                .verify(own, others, wall)
+                .map_err(ChainRefusal::from_error);
         }
 
         match *verdict {
@@ -147,7 +149,7 @@ impl ClientTrust {
 }
 
 impl ChainRefusal {
-    fn of(error: webpki::Error) -> Self {
+    fn from_error(error: webpki::Error) -> Self {
         match error {
             webpki::Error::CertRevoked | webpki::Error::UnknownRevocationStatus => Self::Revoked,
             webpki::Error::CertExpired { .. } => Self::Expired,

@@ -174,12 +174,12 @@ impl ClientTrust {
 
         let retained = lists.retained.iter().map(|list| &**list);
         let in_use = lists.newest().into_iter().chain(retained);
-        in_use.map(ListInUse::of).collect()
+        in_use.map(ListInUse::from_list).collect()
     }
 }
 
 impl ListInUse {
-    fn of(list: &RevocationList) -> Self {
+    fn from_list(list: &RevocationList) -> Self {
         let ca = match list.key_id.as_deref().and_then(<[u8]>::first_chunk::<4>) {
             Some(id) => format!("{} (key {})", list.issuer_name, hex::encode(id)),
             None => list.issuer_name.clone(),

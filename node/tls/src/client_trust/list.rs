@@ -97,7 +97,7 @@ impl RevocationList {
             issuer_name: list.issuer().to_string(),
             key_id: authority_key_id(list.extensions()).map(<[u8]>::to_vec),
             signer: ListSigner::find(&list, authorities),
-            scope: ListScope::of(list.extensions()),
+            scope: ListScope::from_extensions(list.extensions()),
             age: ListAge {
                 issued: instant(list.last_update().timestamp()),
                 number: list.crl_number().cloned(),
@@ -213,7 +213,7 @@ impl UncheckedSignature {
 }
 
 impl ListScope {
-    fn of(extensions: &[X509Extension<'_>]) -> Self {
+    fn from_extensions(extensions: &[X509Extension<'_>]) -> Self {
         for extension in extensions {
             if let ParsedExtension::IssuingDistributionPoint(point) = extension.parsed_extension() {
                 return Self {

@@ -115,7 +115,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
     );
 
     let (view, mut now, mut accepted, mut granted, mut starts) =
-        (ClusterView::of("n1", &MEMBERS), start, true, [0; 2], 1);
+        (ClusterView::new("n1", &MEMBERS), start, true, [0; 2], 1);
     let remote_decisions = RemoteDecisions::new("n1".into(), "eu".into());
     sync.update_view(&limiter, &view, now);
 

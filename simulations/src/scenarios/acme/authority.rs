@@ -82,7 +82,7 @@ impl SimAuthority {
         Self(Arc::new(Mutex::new(AuthorityState {
             root,
             nodes: Vec::new(),
-            rng: SeededRng::of(seed, "authority"),
+            rng: SeededRng::named(seed, "authority"),
             trace: trace.clone(),
             accounts: 0,
             asked: Vec::new(),

@@ -65,7 +65,7 @@ impl CacheEndpoint {
                 .unwrap_or_default()
         };
 
-        let mut rng = SeededRng::of(
+        let mut rng = SeededRng::named(
             self.seed,
             &format!("response {}", self.ledger.lock().fetches.len()),
         );

@@ -70,7 +70,7 @@ struct WaveFindings {
 
 /// Returns a summary and the broken invariants.
 pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let mut rng = SeededRng::of(seed, "stampede");
+    let mut rng = SeededRng::named(seed, "stampede");
     let (failing, freezes, fetches) = (
         rng.below(NODES.len()),
         seed.is_multiple_of(2),

@@ -106,7 +106,7 @@ pub(super) struct Place {
 const ZONES: usize = 3;
 
 impl Plan {
-    pub(super) fn of_years(seed: u64) -> Self {
+    pub(super) fn for_years(seed: u64) -> Self {
         Self {
             episode: Episode::Years,
             ends_with_rollout: false,
@@ -129,16 +129,16 @@ impl Plan {
         }
     }
 
-    pub(super) fn of_keys(seed: u64) -> Self {
+    pub(super) fn for_keys(seed: u64) -> Self {
         Self {
             episode: Episode::Keys,
             regions: [&[3][..], &[2], &[2, 1], &[3]][seed as usize % 4],
-            ..Self::of_years(seed)
+            ..Self::for_years(seed)
         }
     }
 
     pub(super) fn draw(seed: u64) -> Self {
-        let mut rng = SeededRng::of(seed, "churn plan");
+        let mut rng = SeededRng::named(seed, "churn plan");
         let number = seed.saturating_sub(1) as usize;
         let (round, index) = (number / EPISODES.len(), number % EPISODES.len());
         let (episode, clusters) = EPISODES[index];

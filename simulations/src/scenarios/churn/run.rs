@@ -116,7 +116,7 @@ impl Host {
 
 impl ChurnRun {
     pub(super) fn new(seed: u64, plan: Plan, trace: &Trace) -> Self {
-        let mut rng = SeededRng::of(seed, "churn");
+        let mut rng = SeededRng::named(seed, "churn");
         let secrets = ClusterSecrets::create(&plan, &mut rng);
         let mut sim = new_simulation(seed, TICK, LATENCIES);
         let (tasks, mut queue) = mpsc::unbounded_channel();

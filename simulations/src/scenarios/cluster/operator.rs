@@ -160,7 +160,7 @@ impl ClusterOperator {
         let mut key_operator = KeyOperator {
             node: self.node,
             name: self.plan.nodes[self.node],
-            rng: SeededRng::of(self.seed, &format!("registrar {}/{restarts}", self.node)),
+            rng: SeededRng::named(self.seed, &format!("registrar {}/{restarts}", self.node)),
             until: self.plan.end() + ORDERS_AFTERWARDS,
             waits_for_cluster: self.plan.has_unreliable_disk(),
             register: &self.register,

@@ -43,7 +43,7 @@ impl CutsCaller {
             number,
             node,
             up,
-            rng: SeededRng::of(seed, &format!("caller {number}")),
+            rng: SeededRng::named(seed, &format!("caller {number}")),
             history,
             kept: None,
         }

@@ -33,7 +33,7 @@ impl CutsEndpoint {
         Self {
             host,
             history,
-            rng: Arc::new(Mutex::new(SeededRng::of(seed, host))),
+            rng: Arc::new(Mutex::new(SeededRng::named(seed, host))),
         }
     }
 

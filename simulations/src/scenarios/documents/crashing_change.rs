@@ -89,7 +89,7 @@ pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let mut supervisor = Supervisor {
         run: DocumentRun::new(seed, &plan, LONG_TICK, trace, history),
         plan: &plan,
-        rng: SeededRng::of(seed, "crashing change"),
+        rng: SeededRng::named(seed, "crashing change"),
         trace,
         late: None,
         serves_since: [None; COUNT],

@@ -83,7 +83,7 @@ pub(crate) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
 
     let mut violations = Vec::new();
     for (name, limits, play) in callers {
-        let mut trial = Trial::new(limits, SeededRng::of(seed, name));
+        let mut trial = Trial::new(limits, SeededRng::named(seed, name));
         let caller = play(&mut trial);
         let line = trial.describe(&caller);
         trace.line("limits", &line);

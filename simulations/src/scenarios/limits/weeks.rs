@@ -52,7 +52,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
 
-        let mut rng = SeededRng::of(self.seed, "weeks");
+        let mut rng = SeededRng::named(self.seed, "weeks");
         let (mut least, mut more, mut most_with_fault) = (f64::INFINITY, 0.0_f64, 0.0_f64);
         for hour in (0..7 * 24).map(|hour| hour * HOUR) {
             cluster.skip_to(hour);
@@ -154,7 +154,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
 
-        let mut rng = SeededRng::of(self.seed, "seldom");
+        let mut rng = SeededRng::named(self.seed, "seldom");
         while cluster.now < 4 * WEEK {
             cluster.skip_to(cluster.now + rng.millis(60_000..=24 * 3_600_000));
             cluster.ask(rng.below(NODES));
@@ -178,7 +178,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
 
-        let mut rng = SeededRng::of(self.seed, "days");
+        let mut rng = SeededRng::named(self.seed, "days");
         let (mut least, mut most) = (f64::INFINITY, 0.0_f64);
         for day in 1..=28 {
             self.ask_until(

@@ -116,7 +116,7 @@ pub(crate) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
         (Fault::Stall, &SLOW_LIMITS, "slow"),
         (Fault::LongStall, &SLOW_LIMITS, "slow"),
     ] {
-        let mut rng = SeededRng::of(seed, &format!("{name}{fault:?}"));
+        let mut rng = SeededRng::named(seed, &format!("{name}{fault:?}"));
         let (rate, burst) = *rng.pick(limits);
         let mut trial = Trial::new(rate, burst, fault, rng);
         trial.play(fault);

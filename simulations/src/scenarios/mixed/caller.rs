@@ -130,7 +130,7 @@ pub(super) async fn send(ledger: SharedLedger, call: Call) -> Call {
     match &answer {
         Ok(answer) => ledger.trace.line(
             "caller",
-            format_args!("{call} got {} of e{:?}", answer.status, answer.made),
+            format_args!("{call} got {} of e{:?}", answer.status, answer.created),
         ),
         Err(why) => ledger
             .trace
@@ -365,7 +365,7 @@ async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<d
         status,
         sticky: header("set-cookie").and_then(|line| line.split(';').next().map(String::from)),
         cache_control: header("cache-control").unwrap_or_default(),
-        made: header("x-made").and_then(|made| made.parse().ok()),
+        created: header("x-made").and_then(|made| made.parse().ok()),
         message_id: header("x-shoal-message-id"),
         mcp_session: header("mcp-session-id").filter(|id| id.contains('.')),
         etag: header("etag"),

@@ -106,7 +106,7 @@ pub(super) struct Answer {
     pub(super) status: u16,
     /// The index in `Ledger::arrivals` of the upstream request for which an endpoint produced this
     /// response.
-    pub(super) made: Option<usize>,
+    pub(super) created: Option<usize>,
     pub(super) message_id: Option<String>,
     pub(super) etag: Option<String>,
     /// The new value of the session's cookie, which `text` does not have.

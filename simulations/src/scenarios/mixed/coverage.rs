@@ -85,7 +85,7 @@ fn has_acted(feature: &str, call: &Call, ledger: &Ledger) -> bool {
     let arrival = call
         .answer
         .as_ref()
-        .and_then(|answer| answer.made)
+        .and_then(|answer| answer.created)
         .map(|made| &ledger.arrivals[made]);
     let is_of = |role| arrival.is_some_and(|arrival| arrival.role == role);
     let is_for_call = |arrival: &Arrival| {

@@ -302,7 +302,7 @@ impl Endpoint {
 
         // A read has the version of its beginning, and a write takes effect at its end, which
         // leaves the most time for a purge to be missed.
-        if SeededRng::of(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
+        if SeededRng::named(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
             sleep(SLOW).await;
         }
         if head.method != Method::GET {

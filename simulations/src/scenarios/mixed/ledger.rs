@@ -160,7 +160,7 @@ pub(super) enum SpanKind {
     },
     /// A period in which the team's endpoints are down, or the team has made a mistake or lost its
     /// secret.
-    Trouble {
+    Symptom {
         team: usize,
     },
 }
@@ -246,7 +246,7 @@ impl Ledger {
                 if call.mcp_session.is_some()
                     && answer
                         .as_ref()
-                        .is_some_and(|it| it.status == 404 || it.made.is_some()) =>
+                        .is_some_and(|it| it.status == 404 || it.created.is_some()) =>
             {
                 _ = self.mcp_sessions.remove(&call.path)
             }

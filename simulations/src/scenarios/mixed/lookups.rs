@@ -24,7 +24,7 @@ pub(super) const LOOKUP_PORT: u16 = 4402;
 /// Gives lookups to some routes, in every second run. They have a random stream of their own, so
 /// that they change nothing else in the plan of a seed.
 pub(super) fn draw(seed: u64, documents: &mut [Document]) {
-    let mut rng = SeededRng::of(seed, "lookups");
+    let mut rng = SeededRng::named(seed, "lookups");
     if rng.one_in(2) {
         return;
     }

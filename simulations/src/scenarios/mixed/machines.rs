@@ -385,7 +385,7 @@ impl Machines {
             if shim::elapsed() > until {
                 let mut ledger = self.ledger.lock();
                 let promise = if ledger.had(until, until, |kind| {
-                    matches!(kind, SpanKind::Trouble { .. })
+                    matches!(kind, SpanKind::Symptom { .. })
                 }) {
                     Promise::Teams
                 } else {

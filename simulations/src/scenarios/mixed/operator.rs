@@ -55,7 +55,7 @@ impl Operator {
         Self {
             ledger: machines.ledger.clone(),
             machines,
-            rng: SeededRng::of(seed, "operator"),
+            rng: SeededRng::named(seed, "operator"),
             stamps: TEAMS.len() as u32,
             cut_off: None,
         }
@@ -149,7 +149,7 @@ impl Operator {
     }
 
     async fn take(&mut self, step: Step) {
-        self.rng = SeededRng::of(step.seed, "step");
+        self.rng = SeededRng::named(step.seed, "step");
         let team = self.rng.below(TEAMS.len());
         let span = {
             let mut ledger = self.ledger.lock();

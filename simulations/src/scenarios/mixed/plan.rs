@@ -89,7 +89,7 @@ impl Elements<'_> {
 
 impl Plan {
     pub(super) fn draw(seed: u64, without: &[usize], trace: &Trace) -> Self {
-        let mut rng = SeededRng::of(seed, "mixed");
+        let mut rng = SeededRng::named(seed, "mixed");
         let features = features_of(seed);
         let mut plan = Self {
             nodes: 1 + rng.below(3),
@@ -206,7 +206,7 @@ impl Plan {
 /// Chooses a run's features one by one, preferring those that earlier seeds of the round have
 /// combined least often with the chosen ones.
 fn features_of(seed: u64) -> Names {
-    let mut rng = SeededRng::of(seed.saturating_sub(1) / ROUND, "features");
+    let mut rng = SeededRng::named(seed.saturating_sub(1) / ROUND, "features");
     let mut met = vec![[0_u32; FEATURES.len()]; FEATURES.len()];
     let mut chosen: Vec<usize> = Vec::new();
     for _ in 0..=seed.saturating_sub(1) % ROUND {

@@ -122,7 +122,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn of(
+    fn new(
         ledger: &Ledger,
         call: &Call,
         promise: Promise,
@@ -156,10 +156,10 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
         ];
 
         let effects = [
-            effects::of_response,
-            effects::of_balancer_cookie,
-            effects::of_message_id,
-            lookups::of_response,
+            effects::for_response,
+            effects::for_balancer_cookie,
+            effects::for_message_id,
+            lookups::for_response,
         ];
         found.extend(
             checks
@@ -274,7 +274,7 @@ fn access_symptom(ledger: &Ledger, call: &Call) -> &'static str {
 
 fn access(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (call.is_served() && !may_pass(ledger, call)).then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Access,
@@ -297,7 +297,7 @@ fn banned(ledger: &Ledger, call: &Call) -> Option<Finding> {
         && !ledger.had(call.sent - Duration::from_secs(1), call.ended?, is_down);
 
     (is_judged && is_due && call.is_served()).then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Access,
@@ -312,7 +312,7 @@ fn reaches_endpoint(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
     let call = calls
         .first()
         .filter(|_| !calls.iter().any(|call| may_pass(ledger, call)))?;
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::Access,
@@ -393,7 +393,7 @@ fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
     };
 
     (!ledger.documents_for(call).any(is_unread)).then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Secrets,
@@ -407,7 +407,7 @@ fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
 /// session, its later requests reveal that.
 fn session_of_another(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (call.answer.as_ref()?.session.is_some() && !call.is_of_browser()).then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Secrets,
@@ -440,7 +440,7 @@ fn is_in_trouble(ledger: &Ledger, call: &Call) -> bool {
     ledger.had(
         call.sent.saturating_sub(RECOVERY),
         call.ended.unwrap_or(NEVER),
-        |kind| kind == SpanKind::Trouble { team: call.team },
+        |kind| kind == SpanKind::Symptom { team: call.team },
     )
 }
 
@@ -468,7 +468,7 @@ fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
         (Promise::Truth, "old document")
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         promise,
@@ -496,7 +496,7 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
         });
     let has_failed = match &call.answer {
         Some(answer) if may_be_banned && [418, 429].contains(&answer.status) => false,
-        Some(answer) if answer.made.is_some() => false,
+        Some(answer) if answer.created.is_some() => false,
         Some(answer) => {
             answer.status >= 500
                 || [401, 403, PROCESSOR_REFUSES].contains(&answer.status)
@@ -517,7 +517,7 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let said: String = call.answer.as_ref().map_or("no answer".into(), |answer| {
         format!("{} {}", answer.status, answer.body)
     });
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::Teams,
@@ -528,7 +528,7 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
 
 /// Checks that no response comes from an endpoint that was configured only by a reverted change.
 fn undo(ledger: &Ledger, call: &Call) -> Option<Finding> {
-    let site = ledger.arrivals[call.answer.as_ref()?.made?].site;
+    let site = ledger.arrivals[call.answer.as_ref()?.created?].site;
     let is_configured = ledger
         .routes_for(call)
         .into_iter()
@@ -538,10 +538,10 @@ fn undo(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (site != Site::Right
         && !is_configured
         && !ledger.had(call.sent, call.sent, |kind| {
-            kind == SpanKind::Trouble { team: call.team }
+            kind == SpanKind::Symptom { team: call.team }
         }))
     .then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Undo,

@@ -99,7 +99,7 @@ impl Target {
 impl TunnelPlan {
     /// Uses a random stream of its own, so that tunnels do not change the rest of a seed's plan.
     pub(super) fn draw(seed: u64, steps: usize) -> Self {
-        let mut rng = SeededRng::of(seed, "tunnels");
+        let mut rng = SeededRng::named(seed, "tunnels");
         let first = Tunnels(std::array::from_fn(|_| Some(draw_features(&mut rng))));
 
         let mut last = first.clone();

@@ -26,7 +26,7 @@ pub(super) struct PiecedBody {
 
 impl PiecedBody {
     /// Splits `content` into one to four pieces.
-    pub(super) fn of(content: &Bytes, rng: &mut SeededRng) -> Self {
+    pub(super) fn new(content: &Bytes, rng: &mut SeededRng) -> Self {
         let mut pieces = VecDeque::new();
         let mut rest = content.clone();
         for _ in 0..rng.between(0..=3) {

@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 impl SmokeCaller {
     pub(super) fn new(seed: u64, number: u32, node: SocketAddr, history: History) -> Self {
-        let mut rng = SeededRng::of(seed, &format!("caller {number}"));
+        let mut rng = SeededRng::named(seed, &format!("caller {number}"));
         let may_give_up = rng.one_in(6);
         Self {
             number,
@@ -115,7 +115,7 @@ impl SmokeCaller {
         }
 
         let body = if post {
-            PiecedBody::of(&body, &mut self.rng)
+            PiecedBody::new(&body, &mut self.rng)
         } else {
             PiecedBody::default()
         };

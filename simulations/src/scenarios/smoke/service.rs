@@ -56,7 +56,7 @@ type LatestRequest = Arc<Mutex<Option<Id>>>;
 
 impl SmokeService {
     pub(super) fn new(seed: u64, history: History) -> Self {
-        let mut rng = SeededRng::of(seed, "service");
+        let mut rng = SeededRng::named(seed, "service");
         let mut now_and_then = || rng.one_in(4);
         let misbehaviour = Misbehaviour {
             service_closed: now_and_then(),
@@ -175,7 +175,7 @@ impl SmokeService {
             } else {
                 format!("{echo}\n{padding}")
             };
-            PiecedBody::of(&answer.into(), rng)
+            PiecedBody::new(&answer.into(), rng)
         });
 
         let cut = self.misbehaviour.cuts && self.draw(|rng| rng.one_in(10));

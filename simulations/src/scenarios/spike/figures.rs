@@ -30,7 +30,7 @@ pub(crate) struct SpikeFigures {
 
 impl SpikeFigures {
     /// The spike is judged from `judged_from` to its end.
-    pub(crate) fn of(asked: &[SpikeRequest], times: &SpikeTimes, judged_from: Duration) -> Self {
+    pub(crate) fn new(asked: &[SpikeRequest], times: &SpikeTimes, judged_from: Duration) -> Self {
         let during = |span: Range<Duration>| {
             asked.iter().filter(move |asked| {
                 span.contains(&asked.at) && asked.outcome != SpikeOutcome::OverLimit
@@ -173,7 +173,7 @@ mod tests {
         };
 
         let [first, begins, ends, last] = [0, 1, 4, 8].map(Duration::from_secs);
-        SpikeFigures::of(
+        SpikeFigures::new(
             &(0..8_000).map(request).collect::<Vec<_>>(),
             &SpikeTimes {
                 first,

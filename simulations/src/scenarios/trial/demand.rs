@@ -110,7 +110,7 @@ struct AskedVersion<'a> {
 }
 
 impl<'a> AskedVersion<'a> {
-    fn of(route: &'a Route) -> Option<Self> {
+    fn from_route(route: &'a Route) -> Option<Self> {
         let versions = route.versions.as_ref()?;
         let all = &versions.api.versions;
         let index = all.iter().rposition(|version| !version.ends).unwrap_or(0);
@@ -153,7 +153,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         .example("any")
         .unwrap_or_else(|| "shop.example".to_owned());
 
-    let version = AskedVersion::of(route);
+    let version = AskedVersion::from_route(route);
     let mut path = String::new();
     for segment in &matcher.path.segments {
         path.push('/');
@@ -341,7 +341,7 @@ mod tests {
         "#;
 
         let (flows, routes_without_request) =
-            flows(&SimConfig::of(text).expect("it can be played"));
+            flows(&SimConfig::from_text(text).expect("it can be played"));
         assert!(
             routes_without_request.is_empty(),
             "{routes_without_request:?}"

@@ -150,7 +150,11 @@ mod tests {
             limit.files = { rate = "10/s", envoy = { domain = "shop", descriptor = ["path=/files/*", "user"] } }
             limit.banned = { envoy = { domain = "shop", descriptor = "user=eve", verdict = "deny" } }
         "#;
-        let found = flows(&SimConfig::of(text).expect("it can be played").gateway);
+        let found = flows(
+            &SimConfig::from_text(text)
+                .expect("it can be played")
+                .gateway,
+        );
         let [Ok(flow)] = &found[..] else {
             panic!("one limit counts")
         };

@@ -238,7 +238,7 @@ impl SimConfig {
     }
 
     /// Uses a text as the configuration, which must not refer to other files.
-    pub(super) fn of(text: &str) -> Result<Self, String> {
+    pub(super) fn from_text(text: &str) -> Result<Self, String> {
         let path = PathBuf::from("/etc/shoal.toml");
         let files = BTreeMap::from([(path.clone(), text.as_bytes().to_vec())]);
         let environment = HashMap::new();
@@ -789,7 +789,7 @@ mod tests {
             response.json.remove = "cost"
         "#;
 
-        let sim_config = SimConfig::of(text).expect("it can be played");
+        let sim_config = SimConfig::from_text(text).expect("it can be played");
         let gateway = &sim_config.gateway;
         assert_eq!(sim_config.regions, ["eu", "us"]);
         assert_eq!(
@@ -834,7 +834,7 @@ mod tests {
 
     #[test]
     fn errors_are_reported_with_their_line() {
-        let error = SimConfig::of("[[route]]\nmatch = \"/\"\nservice = \"shop\"\n")
+        let error = SimConfig::from_text("[[route]]\nmatch = \"/\"\nservice = \"shop\"\n")
             .err()
             .expect("there is no service `shop`");
         assert!(error.contains("/etc/shoal.toml:3"), "{error}");

@@ -96,7 +96,7 @@ impl SpikedService {
     }
 
     fn figures(&self) -> SpikeFigures {
-        SpikeFigures::of(&self.asked(), &TIMES, TIMES.begins + SETTLING)
+        SpikeFigures::new(&self.asked(), &TIMES, TIMES.begins + SETTLING)
     }
 
     /// Returns why the overload invariants do not apply to this service as configured, or `None` if
@@ -303,7 +303,7 @@ mod tests {
             "#
         );
 
-        let sim_config = SimConfig::of(&text).expect("it can be played");
+        let sim_config = SimConfig::from_text(&text).expect("it can be played");
         let flows = flows(&sim_config).0;
         let [shop] = &choose(&sim_config, &flows)[..] else {
             panic!("one service has routes")

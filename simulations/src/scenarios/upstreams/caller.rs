@@ -34,7 +34,7 @@ impl UpstreamsCaller {
         Self {
             number,
             node,
-            rng: SeededRng::of(seed, &format!("caller {number}")),
+            rng: SeededRng::named(seed, &format!("caller {number}")),
             history,
             kept: None,
         }

@@ -62,7 +62,7 @@ impl UpstreamsEndpoint {
         faults: Vec<EndpointFault>,
         history: History,
     ) -> Self {
-        let rng = Arc::new(Mutex::new(SeededRng::of(seed, host)));
+        let rng = Arc::new(Mutex::new(SeededRng::named(seed, host)));
         Self {
             host,
             faults: faults.into(),

@@ -173,7 +173,7 @@ impl UpstreamsPlan {
 #[cfg(test)]
 impl UpstreamsPlan {
     /// A plan with one fault and no drills.
-    pub(super) fn of(
+    pub(super) fn new(
         kind: EndpointFaultKind,
         endpoint: usize,
         begins: Duration,

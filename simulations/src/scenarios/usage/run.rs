@@ -106,7 +106,7 @@ impl UsageRun {
             call(
                 node,
                 SocketAddr::new(sim.lookup(name), NODE_PORT),
-                SeededRng::of(rng.draw(), "caller"),
+                SeededRng::named(rng.draw(), "caller"),
                 ledger.clone(),
             )
         };

@@ -44,7 +44,7 @@ fn with_queues(origin: &Origin, queues: &[(&str, String)]) -> String {
 
 async fn start_with(text: &str, variables: &[(&str, &str)]) -> Gateway {
     let read = gateway::read_with(text, variables).unwrap_or_else(|problems| panic!("{problems}"));
-    Gateway::of(
+    Gateway::from_node(
         node::start(Arc::new(real_world::RealWorld::new()), read)
             .await
             .expect("it starts"),

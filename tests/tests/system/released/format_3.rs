@@ -226,7 +226,7 @@ async fn refusing_authority() -> Origin {
 #[tokio::test]
 async fn a_state_directory_of_format_3_opens_whole() {
     let (_, service) = (shoal_program(), Origin::ok().await);
-    let data = ReleasedData::of_format(3).with_stand_in(BILLING_PORT, service.address);
+    let data = ReleasedData::for_format(3).with_stand_in(BILLING_PORT, service.address);
     let opened = Opened {
         node: data.start_at(DAY).await,
         data,
@@ -281,7 +281,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
 async fn a_backup_of_format_3_is_restored_with_its_account_of_acme() {
     let authority = refusing_authority().await;
     let service = Origin::ok().await;
-    let data = ReleasedData::of_format(3)
+    let data = ReleasedData::for_format(3)
         .with_stand_in(AUTHORITY_PORT, authority.address)
         .with_stand_in(BILLING_PORT, service.address);
     let node = data.start_restored().await;
@@ -320,7 +320,7 @@ async fn a_backup_of_format_3_is_restored_with_its_account_of_acme() {
 #[tokio::test]
 async fn the_copy_of_a_secret_of_key_vault_in_format_3_is_used_while_the_vault_is_away() {
     let release = Release::current();
-    let data = ReleasedData::of_format(3);
+    let data = ReleasedData::for_format(3);
     let folder = tempfile::tempdir().expect("a folder");
     let away = unused_address();
     let rest = format!(

@@ -120,7 +120,7 @@ struct Load {
 
 impl Load {
     fn on(cluster: &Cluster) -> Self {
-        let balancer = Balancer::of(&cluster.nodes);
+        let balancer = Balancer::from_nodes(&cluster.nodes);
         tokio::spawn(balancer.clone().look());
 
         let send = |_| tokio::spawn(balancer.clone().send(cluster.credential.clone()));

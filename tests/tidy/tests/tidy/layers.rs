@@ -80,7 +80,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "assembly",
             "check",
             "bypass",
-            "trespass",
+            "ownership",
             "findings",
             "loader",
             "sections",

@@ -48,8 +48,8 @@ impl ServiceActorFixture {
 
     fn is_picked(&self, at: usize) -> bool {
         let balancer = self.watch.endpoint_set().balancer.clone();
-        (0..200u64).any(|chance| {
-            balancer.pick(chance << 55, self.now, None, TriedEndpoints::default()) == Some(at)
+        (0..200u64).any(|random_bits| {
+            balancer.pick(random_bits << 55, self.now, None, TriedEndpoints::default()) == Some(at)
         })
     }
 }

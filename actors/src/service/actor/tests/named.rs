@@ -161,10 +161,10 @@ impl NamedServiceFixture {
     }
 
     fn probed(health: Option<HealthPolicy>) -> Self {
-        Self::of(written(&[format!("http://{NAME}:80")], health))
+        Self::from_service(written(&[format!("http://{NAME}:80")], health))
     }
 
-    fn of(service: Arc<ServiceConfig>) -> Self {
+    fn from_service(service: Arc<ServiceConfig>) -> Self {
         let now = epoch();
         let prober = Arc::new(ScriptedProber::default());
         let breaker = Arc::new(Breaker::new(&breaker(), Some(&outlier())));
@@ -436,7 +436,7 @@ fn pods_are_followed_and_a_restarted_actor_keeps_them() {
 
     let service = ServiceConfig::clone(&written(&["http://10.9.9.9:1".to_string()], None));
     let written = PodEndpoints::new(orders, KubernetesServicePort::Number(80), false);
-    let mut fixture = NamedServiceFixture::of(Arc::new(ServiceConfig {
+    let mut fixture = NamedServiceFixture::from_service(Arc::new(ServiceConfig {
         endpoints: Vec::new(),
         pods: vec![written],
         ..service

@@ -42,7 +42,7 @@ struct Entry {
 impl Assembled {
     /// Indexes a configuration by document. Must be called right after its assembly. Returns `None`
     /// if it has errors.
-    pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
+    pub(super) fn new(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
         let LoadResult {
             gateway,
             problems,

@@ -382,7 +382,7 @@ fn with_own_service(
     }
 
     let service = known.services.resolve(name, codes::UNKNOWN_SERVICE, r)??;
-    let terms = route::Overrides::of(table, Some(settings)).at(&service);
+    let terms = route::Overrides::new(table, Some(settings)).at(&service);
     let mut route = base.with_service(&service, terms);
 
     let is_other_service = base.sides().all(|side| side.name != service.name);

@@ -204,7 +204,7 @@ fn complete_services(route: &mut Route, settings: &OperationTable, table: &Route
         .as_ref()
         .is_some_and(|operation| !operation.document.is_of_service);
 
-    let mut overrides = route::Overrides::of(table, Some(settings));
+    let mut overrides = route::Overrides::new(table, Some(settings));
     overrides.has_openapi |= has_own_document;
     overrides.complete_services(route);
 }
@@ -235,7 +235,7 @@ fn add_limits(
     own_limits.retain(|own| route.limits.iter().all(|limit| limit.name != own.name));
     route.limits = [&route.limits[..], &own_limits].concat().into();
     (route.cost, route.reported_cost) =
-        cost::of_operation(settings.cost.as_ref(), table, &route.limits, &written, r);
+        cost::for_operation(settings.cost.as_ref(), table, &route.limits, &written, r);
 }
 
 /// Whether an operation sets more than `limit`, `cost`, `auth`, `scopes` and `roles`.

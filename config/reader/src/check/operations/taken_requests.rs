@@ -5,7 +5,7 @@
 use crate::{
     check::overlap::RouteDraft,
     file::ConfigReader,
-    trespass::{precedes, route_index::RouteIndex},
+    ownership::{precedes, route_index::RouteIndex},
 };
 use config::{
     OperationSelector, Route, RouteAction, RouteMatcher,
@@ -122,7 +122,7 @@ fn takes_requests(other: &Route, route: &Route, operation: &RouteMatcher) -> boo
         && is_same_site
         && precedes(other, route)
         && matches!(other.action, RouteAction::Forward(_))
-        && CommonRequests::of(operation, &other.matcher).is_some_and(|common| {
+        && CommonRequests::new(operation, &other.matcher).is_some_and(|common| {
             !common.are_matched_by(narrower_operations(route, operation).iter())
         })
 }

@@ -77,7 +77,7 @@ pub(crate) fn written_limits(
 
 /// Checks `cost` of a route, and returns its fixed and its reported cost. `limits` is `None` if the
 /// route's limits have errors.
-pub(super) fn of_route(
+pub(super) fn for_route(
     table: &RouteTable,
     limits: Option<&[Arc<Limit>]>,
     r: &mut ConfigReader<'_>,
@@ -121,7 +121,7 @@ pub(super) fn of_route(
 
 /// Checks `cost` of an operation, which defaults to that of its route. `limits` and `written` have
 /// the limits of both the route and the operation.
-pub(crate) fn of_operation(
+pub(crate) fn for_operation(
     own: Option<&Spanned<CostChoice>>,
     table: &RouteTable,
     limits: &[Arc<Limit>],

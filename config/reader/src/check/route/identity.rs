@@ -95,7 +95,7 @@ fn is_identity(part: &PathTemplatePart) -> bool {
 
 /// Reports a name in a path that is no capture.
 pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut ConfigReader<'_>) {
-    if ValueTemplatePart::of_prefixed_name(name).is_none() {
+    if ValueTemplatePart::from_prefixed_name(name).is_none() {
         return limit::check_capture(name, at, path, r);
     }
 

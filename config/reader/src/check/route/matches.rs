@@ -60,7 +60,7 @@ fn make_regex_ignore_case(table: &mut RouteTable, r: &mut ConfigReader<'_>) {
 fn with_groups(mut table: Spanned<RouteTable>) -> Spanned<RouteTable> {
     if let (Some(written), Some(regex)) = (&mut table.value.r#match, &table.value.path_regex) {
         let path = &mut written.value.parsed.path;
-        path.groups = PathGroups::of(&regex.0, path).map(Arc::new);
+        path.groups = PathGroups::new(&regex.0, path).map(Arc::new);
     }
     table
 }

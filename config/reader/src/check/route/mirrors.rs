@@ -14,7 +14,7 @@ const MIRRORS_MAX: usize = 8;
 
 /// Checks `mirror` of a route and returns its mirrors. `services` are those that the route forwards
 /// to.
-pub(super) fn of_route(
+pub(super) fn for_route(
     route: &RouteTable,
     services: &[&Arc<ServiceConfig>],
     known: &mut ConfigDefinitions,

@@ -18,7 +18,7 @@ pub(crate) struct Overrides<'t> {
 }
 
 impl<'t> Overrides<'t> {
-    pub(crate) fn of(route: &'t RouteTable, operation: Option<&'t OperationTable>) -> Self {
+    pub(crate) fn new(route: &'t RouteTable, operation: Option<&'t OperationTable>) -> Self {
         Self {
             deadlines: operation
                 .and_then(|own| own.deadlines.as_ref())

@@ -74,12 +74,12 @@ impl RouteSettings {
         if callers.has_no_authentication() {
             report_importance_by_plan(table, r);
         }
-        let (cost, reported_cost) = cost::of_route(table, callers.limits.as_deref(), r);
+        let (cost, reported_cost) = cost::for_route(table, callers.limits.as_deref(), r);
 
         let services = services_of(action.as_ref());
-        rules.processors = processor::of_route(table, known, r);
-        rules.lookups = lookup::of_route(table, known, r);
-        rules.mirrors = mirrors::of_route(table, &services, known, r);
+        rules.processors = processor::for_route(table, known, r);
+        rules.lookups = lookup::for_route(table, known, r);
+        rules.mirrors = mirrors::for_route(table, &services, known, r);
         rules.fallbacks = fallbacks::read(&table.fallback, path, known, r);
         rules.is_unlogged = !table.access_log.value;
         rules.is_mcp = table.mcp.value;

@@ -6,7 +6,7 @@
 //! piece for `DELETE /shop/orders/{id}`, which needs a role, and one for all other requests.
 
 use super::{TooManyComparisons, judge::Judge, moved_requests::Move};
-use crate::trespass::{COMPARISONS_MAX, route_index::RouteIndex};
+use crate::ownership::{COMPARISONS_MAX, route_index::RouteIndex};
 use config::{
     GatewayConfig, HostPattern, LimitMode, PathPattern, Route, RouteMatcher,
     gateway::common_requests::{CommonRequests, is_same},
@@ -108,7 +108,7 @@ impl<'g> Search<'g> {
                 if !judge.is_loss(from.guarded_by, to.guarded_by) {
                     continue;
                 }
-                let Some(common) = CommonRequests::of(&from.matcher, &to.matcher) else {
+                let Some(common) = CommonRequests::new(&from.matcher, &to.matcher) else {
                     continue;
                 };
 

@@ -13,7 +13,7 @@ use super::{
     TooManyComparisons,
     judge::{Judge, Loss},
 };
-use crate::trespass::{COMPARISONS_MAX, route_index::RouteIndex};
+use crate::ownership::{COMPARISONS_MAX, route_index::RouteIndex};
 use config::{
     Destination, GatewayConfig, HostPattern, Route, RouteMatcher,
     gateway::common_requests::{CommonRequests, is_same},
@@ -87,7 +87,11 @@ impl<'g> Search<'g> {
     /// Records the new routes that expose requests which the old route `before` no longer gets.
     fn find_moves_from(&mut self, before: &'g Route) -> Result<(), TooManyComparisons> {
         let RouteMatcher { host, path, .. } = &*before.matcher;
-        for after in self.indexes.of_new().competing(host, path, &mut self.steps) {
+        for after in self
+            .indexes
+            .for_new()
+            .competing(host, path, &mut self.steps)
+        {
             if self.judge.can_expose(after) && self.judge.is_loss(before, after) {
                 self.record_if_requests_move(before, after, host, None)?;
             }
@@ -146,7 +150,7 @@ impl<'g> Search<'g> {
         if before.is_tunnel() != after.is_tunnel() && !before.shares_endpoints_with(after) {
             return Ok(());
         }
-        let Some(common) = CommonRequests::of(&before.matcher, &after.matcher) else {
+        let Some(common) = CommonRequests::new(&before.matcher, &after.matcher) else {
             return Ok(());
         };
 
@@ -163,7 +167,7 @@ impl<'g> Search<'g> {
 
         let mut new_winners =
             self.indexes
-                .of_new()
+                .for_new()
                 .overlapping(host, &common.path, &mut self.steps);
         new_winners.retain(|route| new.routes.precedes(route, after));
 
@@ -202,7 +206,7 @@ impl<'g> Indexes<'g> {
         }
     }
 
-    fn of_new(&self) -> &RouteIndex<'g> {
+    fn for_new(&self) -> &RouteIndex<'g> {
         self.of_new
             .get_or_init(|| RouteIndex::new(&routes_near(self.new_gateway, &self.changed)))
     }

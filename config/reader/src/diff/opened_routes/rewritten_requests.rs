@@ -8,7 +8,7 @@ use crate::{
         entrances::Entrances,
         reach::{Reach, ReachIndex, variants},
     },
-    trespass::COMPARISONS_MAX,
+    ownership::COMPARISONS_MAX,
 };
 use config::{GatewayConfig, ListenerName, Route, gateway::common_requests::CommonRequests};
 use std::cell::LazyCell;
@@ -74,7 +74,7 @@ impl<'g> Search<'g> {
             crate::diff::routes_that_may_differ(old, new).1
         };
 
-        let has_any_apart = LazyCell::new(|| {
+        let has_any_disjoint = LazyCell::new(|| {
             old.routes.iter().any(|route| {
                 (moves_paths(route) || !route.matcher.listeners.is_empty())
                     && self.judge.can_lose(route)
@@ -84,7 +84,7 @@ impl<'g> Search<'g> {
         let mut reaches = Vec::new();
         for route in new_routes {
             let can_expose = self.judge.can_expose(route) || !route.lookups().is_empty();
-            if can_expose && (moves_paths(route) || *has_any_apart) {
+            if can_expose && (moves_paths(route) || *has_any_disjoint) {
                 let all = reaches_in(new, route).into_iter();
                 reaches.extend(all.filter(|reach| !self.was_reached(reach)));
             }
@@ -162,7 +162,7 @@ impl<'g> Search<'g> {
                 && had_requests(other.route)
                 && !judge.is_loss(other.route, after.route)
         });
-        CommonRequests::of(&before.sent, &after.sent)
+        CommonRequests::new(&before.sent, &after.sent)
             .is_some_and(|common| !common.are_matched_by(exceptions.map(|other| &*other.sent)))
     }
 }

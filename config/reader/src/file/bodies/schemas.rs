@@ -161,12 +161,10 @@ impl ConfigValue for BodyValidation {
         };
 
         let hash = hash_with(files.hash, &formats);
-        let schema = r
-            .compiled
-            .schemas
-            .get(&hash)
-            .cloned()
-            .map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
+        let schema = r.compiled.schemas.get(&hash).cloned().map_or_else(
+            || BodySchema::from_files(&files, &formats).map(Arc::new),
+            Ok,
+        );
 
         let report = |why| {
             let problem = r.problems.error(
@@ -205,7 +203,7 @@ pub fn compile_document(
 
     let report = |(message, help)| _ = r.problems.error(codes::BAD_SCHEMA, at, message).help(help);
     let document = Arc::new(
-        ApiDocument::of_files(written, files, rules)
+        ApiDocument::from_files(written, files, rules)
             .map_err(report)
             .ok()?,
     );

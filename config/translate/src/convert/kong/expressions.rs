@@ -111,7 +111,7 @@ fn parse_predicate(rest: &mut &str) -> Option<Alternative> {
     *rest = rest.trim_start();
     let found = PREDICATE.captures(rest)?;
     *rest = &rest[found[0].len()..];
-    Some(Alternative::of_predicate(&found).unwrap_or_else(Alternative::unknown))
+    Some(Alternative::from_predicate(&found).unwrap_or_else(Alternative::unknown))
 }
 
 /// Returns the string that a [`PREDICATE`] compares with, or `None` for another kind of value.
@@ -157,7 +157,7 @@ impl Alternative {
     }
 
     /// Converts a match of [`PREDICATE`]. Returns `None` if a route cannot express it.
-    fn of_predicate(predicate: &Captures<'_>) -> Option<Self> {
+    fn from_predicate(predicate: &Captures<'_>) -> Option<Self> {
         let field = &predicate["field"];
         let operator = &predicate["operator"];
         let ignores_case = predicate.name("lower").is_some();

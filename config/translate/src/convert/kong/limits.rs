@@ -357,7 +357,7 @@ impl Converter<'_> {
             self.needs_state |= window.keys.iter().any(|(key, _)| *key == "quota");
             let name = format!("{name} {}", window.name);
             let keys = [window.keys, common_keys.clone()].concat();
-            names.push(self.output.define_apart("limit", &name, serial, keys));
+            names.push(self.output.define_separately("limit", &name, serial, keys));
         }
 
         names

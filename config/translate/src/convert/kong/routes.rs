@@ -10,7 +10,7 @@ use super::{
 };
 use crate::convert::{
     comment::Comment,
-    expression::of_kong,
+    expression::from_kong,
     order::Rule,
     paths::{Paths, escape},
     secrets::may_be_secret,
@@ -80,7 +80,7 @@ enum PathChange {
 }
 
 impl PathChange {
-    fn of(route: &Entity, service: Option<&Entity>, policies: &Keys) -> Self {
+    fn new(route: &Entity, service: Option<&Entity>, policies: &Keys) -> Self {
         if has_key(policies, "request.path") {
             Self::Replaced
         } else if service.is_some() && has_strip_path(route) {
@@ -201,7 +201,7 @@ impl Converter<'_> {
 
         let is_answered_by_plugin = has_key(&policies, "respond");
         let service = if is_answered_by_plugin { None } else { service };
-        let path_change = PathChange::of(route, service, &policies);
+        let path_change = PathChange::new(route, service, &policies);
 
         // The ledger has the reasons that the steps above have recorded, which hold for all paths.
         let closed = [self.entities.closed.clone(), self.ledger.take_reasons()].concat();
@@ -360,7 +360,7 @@ impl Converter<'_> {
     }
 
     fn regex_path(&mut self, route: &Entity, regex: &str) -> RoutePath {
-        let converted = of_kong(regex, has_strip_path(route));
+        let converted = from_kong(regex, has_strip_path(route));
         if !converted.is_exact {
             self.ledger.close_always(
                 &route.origin("paths"),

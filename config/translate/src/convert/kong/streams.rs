@@ -32,7 +32,7 @@ enum Tls {
 }
 
 impl Tls {
-    fn of_route(route: &Entity) -> Self {
+    fn for_route(route: &Entity) -> Self {
         let protocols = route.texts("protocols");
         let has = |name: &str| protocols.iter().any(|protocol| protocol == name);
         if has("tls_passthrough") {
@@ -50,7 +50,7 @@ impl Converter<'_> {
     pub(super) fn add_tunnels(&mut self, routes: &[&Entity]) {
         let terminating: BTreeSet<String> = routes
             .iter()
-            .filter(|route| Tls::of_route(route) == Tls::Terminated)
+            .filter(|route| Tls::for_route(route) == Tls::Terminated)
             .flat_map(|route| addresses(route))
             .collect();
 
@@ -101,7 +101,7 @@ impl Converter<'_> {
             let hosts = names.iter().map(|name| text(name)).collect();
             keys.push(("host", one_or_many(hosts)));
         }
-        match Tls::of_route(route) {
+        match Tls::for_route(route) {
             Tls::None => {}
             Tls::PassedThrough => keys.push(("passthrough", true.into())),
             Tls::Terminated => self.ledger.differs(
@@ -180,7 +180,7 @@ impl Converter<'_> {
 
 /// Returns the addresses on which a route takes connections.
 fn addresses(route: &Entity) -> BTreeSet<String> {
-    let default_port = match Tls::of_route(route) {
+    let default_port = match Tls::for_route(route) {
         Tls::None => TCP_PORT,
         Tls::Terminated | Tls::PassedThrough => TLS_PORT,
     };

@@ -71,7 +71,7 @@ pub(super) struct Condition<'t> {
 
 impl<'t> Condition<'t> {
     /// Parses the condition of an `if`. Returns `None` for other directives and for file tests.
-    pub(super) fn of(step: &'t Directive) -> Option<Self> {
+    pub(super) fn from_step(step: &'t Directive) -> Option<Self> {
         if step.name() != "if" {
             return None;
         }
@@ -289,7 +289,7 @@ pub(super) fn holds_for(step: &Directive, method: &str) -> Option<bool> {
         return Some(!is_exempt);
     }
 
-    let condition = Condition::of(step)?;
+    let condition = Condition::from_step(step)?;
     if condition.variable != "$request_method" {
         return None;
     }

@@ -47,7 +47,7 @@ struct FailureRule {
 
 impl FailureRule {
     /// Reads the parameters of a `server`, with nginx's defaults and within shoal's bounds.
-    fn of(server: &Directive) -> Self {
+    fn from_server(server: &Directive) -> Self {
         let max_fails = server
             .parameter("max_fails")
             .and_then(|count| count.parse().ok());
@@ -141,10 +141,10 @@ impl<'a> Converter<'a> {
             return json!({ "enabled": false });
         };
 
-        let rule = FailureRule::of(first);
+        let rule = FailureRule::from_server(first);
         if let Some(other) = servers
             .iter()
-            .find(|server| FailureRule::of(server) != rule)
+            .find(|server| FailureRule::from_server(server) != rule)
         {
             self.ledger.differs(
                 &other.origin,

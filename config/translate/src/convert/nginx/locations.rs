@@ -15,7 +15,7 @@ use super::{
 };
 use crate::convert::{
     comment::Comment,
-    expression::of_nginx,
+    expression::from_nginx,
     order::RULES_MAX,
     overlap::Common,
     paths::{Paths, encode},
@@ -68,7 +68,7 @@ pub(super) struct Location<'a> {
 }
 
 impl<'a> Location<'a> {
-    pub(super) fn of_server(server: &Scope<'a>) -> Self {
+    pub(super) fn for_server(server: &Scope<'a>) -> Self {
         Self {
             directive: None,
             modifier: Modifier::Server,
@@ -124,7 +124,7 @@ impl<'a> Converter<'a> {
     /// Makes the locations of `server` the current ones.
     pub(super) fn read_locations(&mut self, server: &Scope<'a>) {
         self.named.clear();
-        let all = self.rank_locations(Location::of_server(server), &[]);
+        let all = self.rank_locations(Location::for_server(server), &[]);
         self.locations = all.into_iter().map(Rc::new).collect();
     }
 
@@ -356,7 +356,7 @@ impl<'a> Converter<'a> {
         pattern: &str,
         ignores_case: bool,
     ) -> Vec<(Paths, Captures)> {
-        let expression = of_nginx(pattern, ignores_case);
+        let expression = from_nginx(pattern, ignores_case);
         if !expression.is_exact {
             self.ledger.close_always(
                 &directive.origin,

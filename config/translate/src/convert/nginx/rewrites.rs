@@ -12,7 +12,7 @@ use super::{
     values,
 };
 use crate::convert::{
-    expression::{PathExpression, listed_paths, of_nginx},
+    expression::{PathExpression, from_nginx, listed_paths},
     order::Rule,
     overlap::Common,
     paths::{Paths, with_slash},
@@ -86,7 +86,7 @@ impl<'a> Converter<'a> {
         let cached = self
             .expressions
             .entry((pattern.into(), ignores_case))
-            .or_insert_with(|| Rc::new(of_nginx(pattern, ignores_case)));
+            .or_insert_with(|| Rc::new(from_nginx(pattern, ignores_case)));
         Rc::clone(cached)
     }
 
@@ -104,7 +104,7 @@ impl<'a> Converter<'a> {
         let current = requests
             .current_paths()
             .ok_or_else(|| requests.paths.clone())?;
-        if current.is_apart_from(&expression.paths) {
+        if current.is_disjoint_from(&expression.paths) {
             return Ok(Matched {
                 parts: Vec::new(),
                 is_for_all: false,

@@ -322,7 +322,7 @@ impl<'a> Converter<'a> {
     ) -> bool {
         let mut reads_host = false;
         for directive in directives {
-            if let Some(condition) = Condition::of(directive) {
+            if let Some(condition) = Condition::from_step(directive) {
                 let tests_host = is_host_variable(condition.variable);
                 reads_host |= tests_host;
 
@@ -380,7 +380,7 @@ impl<'a> Converter<'a> {
     /// Returns the rules for a server with `ssl_reject_handshake`. Its requests can still arrive on
     /// a connection for another name.
     fn rejecting_rules(&mut self, server: &Scope<'a>) -> Vec<Rule> {
-        let location = Rc::new(Location::of_server(server));
+        let location = Rc::new(Location::for_server(server));
         let requests = RequestSet::new(&location, Variables::default());
 
         if let Some(reject) = server.one("ssl_reject_handshake") {

@@ -141,7 +141,7 @@ impl<'a> Converter<'a> {
             }
         }
 
-        let location = Rc::new(Location::of_server(server));
+        let location = Rc::new(Location::for_server(server));
         let mut rules = Vec::new();
         self.run_block(&RequestSet::new(&location, variables), &mut rules);
         rules
@@ -302,7 +302,7 @@ impl<'a> Converter<'a> {
 
         // A block with `return` ends its branch, so it does not double the rules of later steps.
         let may_fork = block_has(step, "return") || requests.forks < FORKS_MAX;
-        if may_fork && let Some(condition) = Condition::of(step) {
+        if may_fork && let Some(condition) = Condition::from_step(step) {
             let Condition {
                 variable,
                 comparison,
@@ -345,7 +345,7 @@ impl<'a> Converter<'a> {
             return Some(holds);
         }
 
-        let condition = Condition::of(step)?;
+        let condition = Condition::from_step(step)?;
         let fits = self.known_result(requests, step, condition.variable, condition.comparison)?;
         Some(fits != condition.is_negated)
     }
@@ -367,8 +367,8 @@ impl<'a> Converter<'a> {
         }
 
         self.ledger.converted(&step.origin);
-        let skips_block =
-            Condition::of(step).and_then(|condition| self.negated_condition(variables, condition));
+        let skips_block = Condition::from_step(step)
+            .and_then(|condition| self.negated_condition(variables, condition));
         for inner in &step.block {
             if inner.name() == "set" {
                 let value = skips_block
@@ -503,7 +503,7 @@ impl<'a> Converter<'a> {
     /// Tries to turn an `if` that refuses requests into a `require` condition of the route. Returns
     /// whether that succeeded.
     fn try_as_require(&mut self, requests: &mut RequestSet<'a>, step: &Directive) -> bool {
-        let Some(condition) = Condition::of(step) else {
+        let Some(condition) = Condition::from_step(step) else {
             return false;
         };
         let Some(requirement) = self.negated_condition(&requests.variables, condition) else {
@@ -565,7 +565,7 @@ impl<'a> Converter<'a> {
             }
         }
 
-        let label = RuleLabel::of(requests);
+        let label = RuleLabel::from_requests(requests);
         let mut comments = vec![Comment::Heading(label.heading)];
         comments.extend(requests.comments.iter().cloned());
         comments.extend(self.ledger.take_comments());
@@ -611,7 +611,7 @@ struct RuleLabel<'a> {
 }
 
 impl<'a> RuleLabel<'a> {
-    fn of(requests: &RequestSet<'a>) -> Self {
+    fn from_requests(requests: &RequestSet<'a>) -> Self {
         let entry = &requests.entry;
         if entry.modifier == Modifier::AddsSlash {
             return Self {

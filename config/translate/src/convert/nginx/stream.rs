@@ -292,7 +292,7 @@ impl<'a> Converter<'a> {
         };
 
         self.ledger.converted(&pass.origin);
-        let Some(address) = addresses.of(pass, host, &mut self.ledger) else {
+        let Some(address) = addresses.get(pass, host, &mut self.ledger) else {
             self.ledger.close_always(
                 &pass.origin,
                 "the address depends on the connection in a way that tunnels cannot match; only a \

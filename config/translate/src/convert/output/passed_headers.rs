@@ -14,7 +14,7 @@ pub(super) fn write(routes: &mut [Table], text: &str) {
         return;
     };
 
-    let filled = IdentityHeaders::of(gateway.routes.iter(), &gateway.services);
+    let filled = IdentityHeaders::new(gateway.routes.iter(), &gateway.services);
     for table in routes {
         let id = table.get("id").and_then(Value::as_str);
         let Some(route) = id.and_then(|id| gateway.routes.get(id)) else {

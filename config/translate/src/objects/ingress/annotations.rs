@@ -52,7 +52,7 @@ pub(super) struct Annotations<'a> {
 }
 
 impl<'a> Annotations<'a> {
-    pub(super) fn of(ingress: &'a Ingress) -> Self {
+    pub(super) fn from_ingress(ingress: &'a Ingress) -> Self {
         Self {
             all: &ingress.annotations,
             read: RefCell::default(),
@@ -125,7 +125,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Returns the annotations that are meant for any nginx controller.
-    fn of_any_nginx(&self) -> impl Iterator<Item = NginxAnnotation<'a>> {
+    fn for_any_nginx(&self) -> impl Iterator<Item = NginxAnnotation<'a>> {
         self.all
             .iter()
             .filter_map(|(key, value)| NginxAnnotation::parse(key, value))
@@ -135,14 +135,14 @@ impl<'a> Annotations<'a> {
     pub(super) fn may_restrict(&self) -> bool {
         self.settings().is_some()
             || self
-                .of_any_nginx()
+                .for_any_nginx()
                 .any(|NginxAnnotation { name, .. }| restricts(name) || name.starts_with("limit-"))
     }
 
     /// Whether the Ingress may refuse callers that a tunnel of another Ingress would let in.
     pub(super) fn may_refuse_callers(&self) -> bool {
         self.settings().is_some()
-            || self.of_any_nginx().any(|annotation| {
+            || self.for_any_nginx().any(|annotation| {
                 let NginxAnnotation { name, value, .. } = annotation;
                 let is_harmless = name == "ssl-passthrough"
                     || matches!(value, "false" | "off")
@@ -153,7 +153,7 @@ impl<'a> Annotations<'a> {
 
     /// Fails if an annotation may restrict access and cannot work on a tunnel.
     pub(super) fn check_for_tunnel(&self) -> Result<(), AnnotationError> {
-        for annotation in self.of_any_nginx() {
+        for annotation in self.for_any_nginx() {
             let NginxAnnotation { domain, name, .. } = annotation;
             let works =
                 FOR_TUNNELS.contains(&name) && self.all.contains_key(&format!("{PREFIX}{name}"));
@@ -178,7 +178,7 @@ impl<'a> Annotations<'a> {
     /// Warns about the annotations that were never read. Returns `Err` if one of them may restrict
     /// access.
     pub(super) fn check_rest(&self, cx: &Context<'_>) -> Result<(), AnnotationError> {
-        for annotation in self.of_any_nginx() {
+        for annotation in self.for_any_nginx() {
             if self.is_handled(&annotation) || annotation.is_needless() || annotation.is_off() {
                 continue;
             }

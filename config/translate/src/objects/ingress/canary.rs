@@ -114,7 +114,7 @@ fn read_choices(annotations: &Annotations<'_>) -> Vec<CanaryChoice> {
 impl Canary {
     /// Returns the oldest canary Ingress for a path, in the namespace of the main Ingress. As in
     /// ingress-nginx, one without a ready pod is passed over.
-    pub(super) fn of_path(
+    pub(super) fn from_path(
         all: &[Arc<Body>],
         main: &ObjectKey,
         path: &IngressPath,
@@ -151,7 +151,7 @@ impl Canary {
         path: &IngressPath,
         cx: &Context<'_>,
     ) -> Result<Self, IngressError> {
-        let annotations = Annotations::of(ingress);
+        let annotations = Annotations::from_ingress(ingress);
         let total = annotations
             .number("canary-weight-total")
             .unwrap_or(100)
@@ -261,7 +261,7 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
         }
     }
 
-    let annotations = Annotations::of(ingress);
+    let annotations = Annotations::from_ingress(ingress);
     if annotations.get("canary-weight").is_some() && annotations.number("canary-weight").is_none() {
         cx.note(
             Reason::NoEffect,

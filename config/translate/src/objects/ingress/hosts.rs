@@ -210,7 +210,7 @@ impl IngressHosts {
     fn summary(&self, body: &Arc<Body>, settings: &IngressSettings) -> Arc<Summary> {
         match self.summaries.get(&body.key) {
             Some((known, summary)) if Arc::ptr_eq(known, body) => Arc::clone(summary),
-            _ => Arc::new(Summary::of(&body.read().unwrap_or_default(), settings)),
+            _ => Arc::new(Summary::new(&body.read().unwrap_or_default(), settings)),
         }
     }
 
@@ -396,7 +396,7 @@ impl IngressHosts {
             is_regex: facts.is_regex,
             ingresses: &ingresses,
         };
-        facts.converted = Some(ConvertedHost::of(&inputs, earlier));
+        facts.converted = Some(ConvertedHost::new(&inputs, earlier));
     }
 }
 
@@ -465,12 +465,12 @@ fn claims(all: &Summaries<'_>, base: &GatewayConfig) -> Vec<Claim> {
 }
 
 impl Summary {
-    fn of(ingress: &Ingress, settings: &IngressSettings) -> Self {
+    fn new(ingress: &Ingress, settings: &IngressSettings) -> Self {
         if !is_of_class(ingress, settings) {
             return Self::default();
         }
 
-        let annotations = Annotations::of(ingress);
+        let annotations = Annotations::from_ingress(ingress);
         let paths = IngressPath::all_of(ingress);
         let is_passthrough = annotations.is_on("ssl-passthrough");
         let only_solves = !paths.is_empty() && paths.iter().all(IngressPath::is_challenge);

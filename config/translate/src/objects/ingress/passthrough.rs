@@ -150,7 +150,7 @@ impl IngressTranslation<'_, '_> {
         part: &mut PartDraft,
     ) -> Result<Table, AnnotationError> {
         let Self { key, cx, .. } = *self;
-        let annotations = Annotations::of(self.ingress);
+        let annotations = Annotations::from_ingress(self.ingress);
         annotations.check_for_tunnel()?;
 
         let access = Access::read(key, &annotations, cx)?;
@@ -189,7 +189,7 @@ impl IngressTranslation<'_, '_> {
             && let Some(Passthrough { https }) = self.passthrough
             && let Some(path) = placement.path
             && let Some(redirect) = self.https_redirect(placement, path, https)
-            && let Ok(part) = PartDraft::of_routes(vec![redirect]).build(self.key, self.cx)
+            && let Ok(part) = PartDraft::for_routes(vec![redirect]).build(self.key, self.cx)
         {
             self.outcome.parts.push(part);
             return true;

@@ -216,7 +216,7 @@ impl IngressTranslation<'_, '_> {
         behaviour: &Behaviour,
         part: &PartDraft,
     ) -> Option<BuiltPart> {
-        let canary = Canary::of_path(&placement.host.facts.canaries, self.key, path, self.cx)?;
+        let canary = Canary::from_path(&placement.host.facts.canaries, self.key, path, self.cx)?;
         let mut part = part.clone();
         canary.add_to(
             &mut part,

@@ -4,7 +4,7 @@
 use super::{FALLBACK_PRIORITY, annotations::Annotations, hosts::hosts_of, snippets};
 use crate::{
     convert::{
-        expression::of_nginx,
+        expression::from_nginx,
         nginx::ingress::{LocationVariables, SnippetRule},
         paths::{Paths, encode, escape},
         toml_text::one_or_many,
@@ -128,7 +128,7 @@ impl IngressPath {
 
 /// Whether an annotation may answer requests, so that a host needs no backend.
 fn answers_by_itself(ingress: &Ingress) -> bool {
-    let annotations = Annotations::of(ingress);
+    let annotations = Annotations::from_ingress(ingress);
 
     // Each annotation, with a text that its value has to contain. The empty text fits any value.
     let signs = [
@@ -164,7 +164,7 @@ pub(super) struct PathMatch {
 impl PathMatch {
     /// Returns the match for an Ingress path under `host`, which is the path's own host or an alias
     /// of it.
-    pub(super) fn of(written: &IngressPath, host: &str, is_regex: bool, cx: &Context<'_>) -> Self {
+    pub(super) fn new(written: &IngressPath, host: &str, is_regex: bool, cx: &Context<'_>) -> Self {
         let IngressPath { path, kind, .. } = written;
         if !is_regex && path.contains(['*', '(', '[', '|']) {
             cx.note(
@@ -184,7 +184,7 @@ impl PathMatch {
         } else if written.is_challenge() {
             Self::matching(format!("{host}{literal}"))
         } else if is_regex {
-            Self::of_regex(path, host)
+            Self::from_regex(path, host)
         } else if *kind == PathType::Exact {
             Self::matching(format!("{host}{literal}"))
         } else if let Some(directory) = literal.strip_suffix('/') {
@@ -199,7 +199,7 @@ impl PathMatch {
             }
             path_match
         } else {
-            Self::of_prefix(written, host, cx)
+            Self::from_prefix(written, host, cx)
         }
     }
 
@@ -211,10 +211,10 @@ impl PathMatch {
     }
 
     /// Returns the match for a path that is a case-insensitive regular expression.
-    fn of_regex(path: &str, host: &str) -> Self {
+    fn from_regex(path: &str, host: &str) -> Self {
         let anchored = format!("^{}", path.trim_start_matches('^'));
         let ignores_case = true;
-        let expression = of_nginx(&anchored, ignores_case);
+        let expression = from_nginx(&anchored, ignores_case);
         let (regex, is_exact) = match expression.paths {
             Paths::Regex { regex, .. } => (regex, expression.is_exact),
             // The expression has no translation, so all paths with its literal start are matched.
@@ -239,7 +239,7 @@ impl PathMatch {
     }
 
     /// Returns the match for a prefix without a trailing slash.
-    fn of_prefix(written: &IngressPath, host: &str, cx: &Context<'_>) -> Self {
+    fn from_prefix(written: &IngressPath, host: &str, cx: &Context<'_>) -> Self {
         let path = &written.path;
         let literal = literal(path);
         let mut keys = Table::default();
@@ -268,7 +268,7 @@ impl PathMatch {
 
     /// Returns the route match for one snippet rule, on a host whose nginx snippets are converted
     /// together instead of path by path.
-    pub(super) fn of_rule(host: &str, rule: &SnippetRule, priority: usize) -> Self {
+    pub(super) fn from_rule(host: &str, rule: &SnippetRule, priority: usize) -> Self {
         let regex = rule.path_regex.as_deref().unwrap_or("/(?<rest>.*)");
         let keys = Table::default()
             .with("match", format!("{host}/**"))

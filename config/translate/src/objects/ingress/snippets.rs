@@ -59,7 +59,7 @@ impl ServerSnippets {
         }
     }
 
-    fn of_namespace(&self, namespace: &str) -> Vec<Snippet> {
+    fn for_namespace(&self, namespace: &str) -> Vec<Snippet> {
         self.0
             .iter()
             .filter(|(own, _)| **own == *namespace)
@@ -77,11 +77,11 @@ impl ServerSnippets {
         ingress: &Ingress,
         path: &IngressPath,
     ) -> IngressLocation {
-        let annotations = Annotations::of(ingress);
+        let annotations = Annotations::from_ingress(ingress);
         let mut snippets = if key.namespace == oldest.namespace {
             Vec::new()
         } else {
-            self.of_namespace(&key.namespace)
+            self.for_namespace(&key.namespace)
         };
 
         snippets.extend(snippet("configuration-snippet", &annotations));
@@ -110,7 +110,7 @@ impl ServerSnippets {
         name: &str,
     ) -> Option<Result<Vec<RuleList>, MatchError>> {
         let server = IngressServer {
-            snippets: self.of_namespace(&oldest.namespace),
+            snippets: self.for_namespace(&oldest.namespace),
             locations: vec![self.location(oldest, key, ingress, path)],
         };
         let has_any = !server.snippets.is_empty() || !server.locations[0].snippets.is_empty();
@@ -236,7 +236,7 @@ impl HostInputs<'_> {
         let mut location = self.snippets.location(self.oldest, key, ingress, path);
         location.patterns = patterns(path, self.is_regex);
 
-        if let Some(target) = Annotations::of(ingress).get("rewrite-target")
+        if let Some(target) = Annotations::from_ingress(ingress).get("rewrite-target")
             && target != path.path
         {
             let regex = format!("(?i)^{}", path.path.trim_start_matches('^'));
@@ -250,9 +250,9 @@ impl HostInputs<'_> {
 impl ConvertedHost {
     /// Converts the nginx snippets of all paths of an Ingress host together. Returns `earlier` if
     /// the inputs have not changed.
-    pub(super) fn of(inputs: &HostInputs<'_>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
+    pub(super) fn new(inputs: &HostInputs<'_>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
         let mut server = IngressServer {
-            snippets: inputs.snippets.of_namespace(&inputs.oldest.namespace),
+            snippets: inputs.snippets.for_namespace(&inputs.oldest.namespace),
             locations: Vec::new(),
         };
 

@@ -101,7 +101,7 @@ impl<'d> Data<'d> {
 
 pub(super) fn convert(object: &Value) -> GlobalSettings {
     let mut settings = GlobalSettings {
-        key: ObjectKey::of(ObjectKind::ConfigMap, object),
+        key: ObjectKey::from_kind(ObjectKind::ConfigMap, object),
         config: String::new(),
         problems: Vec::new(),
     };

@@ -46,9 +46,9 @@ impl Match {
     fn read(written: &RuleMatch, kind: ObjectKind, captures_rest: bool) -> Self {
         let mut result = match &written.method {
             Some(MethodCondition::Grpc(call)) if kind == ObjectKind::GrpcRoute => {
-                Self::of_call(call)
+                Self::for_call(call)
             }
-            _ => Self::of_request(written, captures_rest),
+            _ => Self::for_request(written, captures_rest),
         };
 
         // If two conditions have the same name, the first counts, so it is written last.
@@ -64,7 +64,7 @@ impl Match {
         result
     }
 
-    fn of_request(written: &RuleMatch, captures_rest: bool) -> Self {
+    fn for_request(written: &RuleMatch, captures_rest: bool) -> Self {
         let method = if let Some(MethodCondition::Http(method)) = &written.method {
             format!("{method} ")
         } else {
@@ -99,7 +99,7 @@ impl Match {
     }
 
     /// Converts the service and method of a GRPCRoute match. A call has the path `/SERVICE/METHOD`.
-    fn of_call(written: &CallCondition) -> Self {
+    fn for_call(written: &CallCondition) -> Self {
         let service = written.service.as_deref();
         let method = written.method.as_deref();
         let mut conditions = Table::default();

@@ -101,7 +101,7 @@ struct PathChange<'a> {
 }
 
 impl<'a> PathChange<'a> {
-    fn of(rule: &'a Rule) -> Option<Self> {
+    fn from_rule(rule: &'a Rule) -> Option<Self> {
         if let Some(filter) = find_filter(rule, "RequestRedirect") {
             return Some(Self {
                 key: "redirect.path",
@@ -134,7 +134,7 @@ impl RuleTranslation<'_, '_> {
     pub(super) fn run(mut self, route_count: &mut usize) {
         self.outcome.has_own_guards |= self.may_protect();
 
-        let captures_rest = PathChange::of(self.rule)
+        let captures_rest = PathChange::from_rule(self.rule)
             .is_some_and(|change| change.modifier.r#type == "ReplacePrefixMatch");
         let matches = Match::all_of(self.rule, self.route.kind, captures_rest);
         let routes = self.matching_routes(&matches, route_count);
@@ -178,7 +178,7 @@ impl RuleTranslation<'_, '_> {
                 .with("id", self.next_id(route_count))
                 .with("listen", self.group.sockets.clone());
             table.overlay(&rule_match.table(&self.group.hosts));
-            routes.push(RouteDraft::of_table(table));
+            routes.push(RouteDraft::from_table(table));
         }
 
         routes
@@ -198,7 +198,7 @@ impl RuleTranslation<'_, '_> {
             return Ok(Vec::new());
         }
 
-        let path_change = PathChange::of(self.rule);
+        let path_change = PathChange::from_rule(self.rule);
         for (rule_match, route) in matches.iter().zip(routes) {
             let mut table = route.table.clone();
             table.overlay(&action.table);
@@ -315,7 +315,7 @@ impl RuleTranslation<'_, '_> {
         let table = Table::default()
             .with("auth", "none")
             .with("max_body", "unlimited");
-        let mut route = RouteDraft::of_table(table);
+        let mut route = RouteDraft::from_table(table);
 
         // The backends come first, so that the status reports their problems even if a later step
         // fails.

@@ -217,8 +217,8 @@ impl Run {
 
         let mut translator = Translator::default();
         translator.translate(&store, (&site.base, true), &site.host, site.now);
-        let wishes = translator.wishes(&store, &site.host);
-        if wishes
+        let desired_states = translator.desired_states(&store, &site.host);
+        if desired_states
             .iter()
             .any(|(key, _)| !matches!(key.kind, ObjectKind::Event | ObjectKind::Ingress))
         {

@@ -386,11 +386,11 @@ fn a_copy_of_the_objects_serves_the_same() {
 
     let copy = site.store.copy()();
     (site.store, site.translator) = (
-        ObjectStore::of_copy(&copy).expect("it is whole"),
+        ObjectStore::from_copy(&copy).expect("it is whole"),
         Translator::default(),
     );
     site.check(&[("shop.test/admin", "shop/api")]);
-    assert!(ObjectStore::of_copy(&copy[..copy.len() - 1]).is_none());
+    assert!(ObjectStore::from_copy(&copy[..copy.len() - 1]).is_none());
 }
 
 const TARGETS: [&str; 6] = [
@@ -468,7 +468,7 @@ proptest! {
             let result = |site: &mut Site| {
                 (
                     TARGETS.map(|target| site.answer(target)),
-                    site.translator.wishes(&site.store, &site.host),
+                    site.translator.desired_states(&site.store, &site.host),
                 )
             };
 

@@ -373,7 +373,7 @@ fn the_settings_of_a_route_protect_it_or_close_it() {
     let logs = "access_log = false";
     let locked = format!("{office}\nlocked = ['allow']");
 
-    for (of_gateway, own, refusal) in [
+    for (for_gateway, own, refusal) in [
         (logs, Some(office), None),
         (&*locked, Some("limit = '5/s per client_ip'"), None),
         (&locked, Some("allow = ['0.0.0.0/0']"), Some("`allow`")),
@@ -394,7 +394,7 @@ fn the_settings_of_a_route_protect_it_or_close_it() {
                 "infrastructure": { "parametersRef": { "kind": "ConfigMap", "name": "all" } },
             });
             let mut site = site_with("", spec);
-            site.settings("edge/all", of_gateway);
+            site.settings("edge/all", for_gateway);
             if let Some(own) = own {
                 site.settings("shop/own", own);
             }

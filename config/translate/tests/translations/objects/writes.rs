@@ -22,7 +22,7 @@ fn with_route() -> (Site, WritePlan) {
 fn due(site: &mut Site, plan: &mut WritePlan, rank: u32, seconds: u64) -> Vec<Write> {
     site.served();
     site.now += Duration::from_secs(seconds);
-    plan.set_wishes(site.translator.wishes(&site.store, &site.host));
+    plan.set_desired_states(site.translator.desired_states(&site.store, &site.host));
 
     let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(site.version);
     plan.due(

@@ -7,7 +7,7 @@ use data_plane::request::{Admission, EarlyAnswer, act::files, features::links::L
 
 /// Describes what the route's settings do to the response. `pages` are the route's error pages, or
 /// those for requests without a route.
-pub(super) fn of(
+pub(super) fn explain(
     decision: Option<&Admission<'_>>,
     route: Option<&Route>,
     pages: Option<&ErrorPages>,
@@ -74,7 +74,7 @@ pub(super) fn of(
             );
         }
 
-        if let Some(links) = LinkMap::of(admitted) {
+        if let Some(links) = LinkMap::from_admitted(admitted) {
             add(
                 "links",
                 format!(

@@ -28,7 +28,7 @@ pub struct ExplainedBody {
 
 impl ExplainedBody {
     /// Describes how a route checks and changes bodies. `None` if there is nothing to say.
-    pub(super) fn of(
+    pub(super) fn new(
         route: &Route,
         prospect: BodyProspect,
         errors: Vec<Violation>,

@@ -27,7 +27,7 @@ pub(super) struct HeadInputs<'a> {
 }
 
 /// Describes the headers that the endpoint would get. `parts` is the head of the admitted request.
-pub(super) fn of(
+pub(super) fn explain(
     admitted: &AdmittedRequest<'_>,
     target: &ForwardTarget<'_>,
     parts: &Parts,
@@ -91,7 +91,7 @@ fn endpoint_headers(
         host: checked.head.authority.as_ref(),
         caller: (!checked.is_origin_written).then_some((address.as_bytes(), checked.origin.scheme)),
         request_id: inputs.request_id,
-        loop_mark: Some(live.loop_marks.of(&inputs.listener.name)),
+        loop_mark: Some(live.loop_marks.get(&inputs.listener.name)),
     };
 
     let head = UpstreamHead {

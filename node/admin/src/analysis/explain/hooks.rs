@@ -8,7 +8,7 @@ use super::{
 use actors::{
     credentials::{
         api_keys::{ApiKey, ApiKeyRegistry, RefusedApiKey},
-        certificate::ShownCertificate,
+        certificate::PresentedCertificate,
         identity::Identity,
         token_verifier::TokenRefusal,
     },
@@ -49,7 +49,7 @@ const NEEDS_BODY: &str =
 pub(super) struct ExplainHooks<'a> {
     pub(super) context: &'a ExplainContext<'a>,
     pub(super) now: Instant,
-    pub(super) certificate: Option<ShownCertificate>,
+    pub(super) certificate: Option<PresentedCertificate>,
     pub(super) body: Option<&'a [u8]>,
     /// The request id of the request that `shoal explain` describes: all zeros, because it is not a
     /// real request.
@@ -186,7 +186,7 @@ impl BodyHooks for ExplainHooks<'_> {
 }
 
 impl AuthHooks for ExplainHooks<'_> {
-    fn client_certificate(&self) -> Option<&ShownCertificate> {
+    fn client_certificate(&self) -> Option<&PresentedCertificate> {
         self.certificate.as_ref()
     }
 

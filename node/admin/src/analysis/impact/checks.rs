@@ -50,7 +50,7 @@ impl Schemas {
 
         checked
             .refusals
-            .extend(rejection.iter().flat_map(of_rejection));
+            .extend(rejection.iter().flat_map(from_rejection));
         checked.open.extend(
             unknown
                 .iter()
@@ -64,8 +64,8 @@ impl Schemas {
                     let read = all
                         .entry(Arc::as_ptr(schema).addr())
                         .or_insert_with(|| Schema::parse(schema.source()));
-                    let Fit { faults, mut open } = read.fit(shape, request.chance);
-                    checked.refusals.extend(faults.into_iter().map(of_fault));
+                    let Fit { faults, mut open } = read.fit(shape, request.random_bits);
+                    checked.refusals.extend(faults.into_iter().map(from_fault));
                     checked.open.append(&mut open);
                 }
                 Some(_) => checked.refusals.push(invalid(
@@ -133,7 +133,7 @@ fn invalid(reason: String, habit: String) -> Refusal {
     }
 }
 
-fn of_fault(fault: Fault) -> Refusal {
+fn from_fault(fault: Fault) -> Refusal {
     match fault {
         Fault::Missing(path) => invalid(
             format!("field `{path}` is required"),
@@ -161,10 +161,10 @@ fn of_fault(fault: Fault) -> Refusal {
     }
 }
 
-fn of_rejection(rejection: &Rejection) -> Vec<Refusal> {
+fn from_rejection(rejection: &Rejection) -> Vec<Refusal> {
     let reason = match rejection {
         _ if !rejection.violations().is_empty() => {
-            return rejection.violations().iter().map(of_violation).collect();
+            return rejection.violations().iter().map(for_violation).collect();
         }
         Rejection::Body(fault) => fault.to_string(),
         other => other.title().to_string(),
@@ -177,7 +177,7 @@ fn of_rejection(rejection: &Rejection) -> Vec<Refusal> {
     }]
 }
 
-fn of_violation(
+fn for_violation(
     Violation {
         part,
         pointer,

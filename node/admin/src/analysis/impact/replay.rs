@@ -207,7 +207,7 @@ impl<'a> Replayer<'a> {
             .collect();
 
         Some(Replay {
-            outcome: Outcome::of(admission),
+            outcome: Outcome::from_admission(admission),
             steps: hooks.steps,
             checks,
         })
@@ -251,8 +251,9 @@ impl<'a> Replayer<'a> {
 
         // Not UTF-8, so that it meets no condition on a value. It differs between requests, so that
         // a `sticky` split spreads them.
-        let hidden =
-            || HeaderValue::from_bytes(&[b"\xff", request.chance.to_string().as_bytes()].concat());
+        let hidden = || {
+            HeaderValue::from_bytes(&[b"\xff", request.random_bits.to_string().as_bytes()].concat())
+        };
         for (name, value) in request.headers.iter() {
             let name = HeaderName::from_bytes(name).ok()?;
             let value = match (value, &self.required_cookies) {
@@ -281,7 +282,7 @@ impl<'a> Replayer<'a> {
 }
 
 impl Outcome {
-    fn of(admission: Admission<'_>) -> Self {
+    fn from_admission(admission: Admission<'_>) -> Self {
         match admission.map(|admitted| admitted.action) {
             Ok(ResolvedAction::Forward(target)) => Self::Forward {
                 service: target.to.service.service.clone(),
@@ -343,7 +344,7 @@ impl RequestFacts for ReplayHooks<'_> {
     }
 
     fn random_u64(&mut self) -> u64 {
-        self.request.chance
+        self.request.random_bits
     }
 
     fn request_id(&self) -> &RequestId {

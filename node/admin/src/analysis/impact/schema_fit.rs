@@ -5,7 +5,7 @@
 //! schema has met all of that schema's open rules, so another schema can refuse it only for a
 //! violation that the shape shows, or for a new open rule.
 
-use bodies::shape::of_json;
+use bodies::shape::from_json;
 use fnv::FnvHasher;
 use serde_json::{Map, Value};
 use std::{
@@ -369,8 +369,8 @@ impl Walk<'_> {
             ("anyOf" | "oneOf", _) => self.alternatives(keyword, list, place),
             ("not", _) => self.negation(value, place),
             ("if", _) => self.condition(place),
-            (_, Shape::Object(fields)) => self.of_object(keyword, value, fields, place),
-            (_, Shape::List(items)) => self.of_list(keyword, value, items, place),
+            (_, Shape::Object(fields)) => self.for_object(keyword, value, fields, place),
+            (_, Shape::List(items)) => self.for_list(keyword, value, items, place),
             ("minLength", _) if *value == 0 => Fit::default(),
             ("minLength" | "maxLength" | "pattern", Shape::Text) => {
                 place.open(keyword, value.clone())
@@ -397,7 +397,7 @@ impl Walk<'_> {
         }
     }
 
-    fn of_object(
+    fn for_object(
         &mut self,
         keyword: &str,
         value: &Value,
@@ -408,7 +408,7 @@ impl Walk<'_> {
         let salt = self.salt;
         let find = |name: &str| {
             fields
-                .binary_search_by_key(&FieldHash::of(name, salt), |(hash, _)| *hash)
+                .binary_search_by_key(&FieldHash::new(name, salt), |(hash, _)| *hash)
                 .ok()
         };
 
@@ -468,7 +468,7 @@ impl Walk<'_> {
         fit
     }
 
-    fn of_list(&mut self, keyword: &str, value: &Value, items: &[Shape], place: Place<'_>) -> Fit {
+    fn for_list(&mut self, keyword: &str, value: &Value, items: &[Shape], place: Place<'_>) -> Fit {
         let mut fit = Fit::default();
         match keyword {
             "items" if !value.is_array() && place.schema.get("prefixItems").is_none() => {
@@ -561,7 +561,7 @@ impl Walk<'_> {
 
 fn listed(values: &[Value], place: Place<'_>) -> Fit {
     let is_like = |value: &&Value| {
-        let own = of_json(value, 0);
+        let own = from_json(value, 0);
         std::mem::discriminant(&own) == std::mem::discriminant(place.shape)
     };
 

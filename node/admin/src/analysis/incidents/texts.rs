@@ -30,8 +30,8 @@ pub(super) fn title(
         return "A proxy in front of shoal is missing from `trusted_proxies`".into();
     }
 
-    let of_kind = ProblemKind::named(&cause.kind).and_then(of_kind);
-    match (lost_regions, subjects, of_kind) {
+    let texts = ProblemKind::named(&cause.kind).and_then(for_kind);
+    match (lost_regions, subjects, texts) {
         ([region], ..) => format!("Region `{region}` is unreachable"),
         ([_, ..], ..) => format!("Regions {} are unreachable", names(lost_regions)),
         ([], [subject], Some((title, _))) => title.replace("{}", &quoted(subject)),
@@ -84,7 +84,7 @@ pub(super) fn advice(
             format!("Check whether `{setting}` is appropriate for these requests.")
         }
         _ => kind
-            .and_then(of_kind)
+            .and_then(for_kind)
             .map_or("Run the suggested command for details.", |(_, advice)| {
                 advice
             })
@@ -129,7 +129,7 @@ pub(super) fn is_about_node(kind: Option<ProblemKind>) -> bool {
 }
 
 /// Returns the title for one subject, which replaces `{}`, and the advice. Notes have neither.
-fn of_kind(kind: ProblemKind) -> Option<(&'static str, &'static str)> {
+fn for_kind(kind: ProblemKind) -> Option<(&'static str, &'static str)> {
     use ProblemKind::*;
 
     Some(match kind {
@@ -385,7 +385,7 @@ mod tests {
     fn each_kind_of_problem_has_a_title_and_advice() {
         for kind in ProblemKind::VARIANTS {
             let is_problem = kind.facts().severity == Severity::Problem;
-            assert_eq!(of_kind(*kind).is_some(), is_problem, "{kind:?}");
+            assert_eq!(for_kind(*kind).is_some(), is_problem, "{kind:?}");
         }
     }
 }

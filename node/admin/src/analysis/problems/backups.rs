@@ -57,7 +57,7 @@ pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
         found.add(ProblemKind::StateLost, name, cause);
     }
 
-    let has_backups = report.is_scheduled && report.made.is_some();
+    let has_backups = report.is_scheduled && report.created_at.is_some();
     let cause = match node.state_dir {
         None => "`state_dir` is not set in [node]",
         Some(_) if node.is_state_temporary && !has_backups => {

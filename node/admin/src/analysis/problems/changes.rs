@@ -21,7 +21,7 @@ const ROUTES_MAX: usize = 200;
 const REMOVED_MAX: usize = 5;
 
 /// What is known about a problem when its cause is sought.
-pub(super) struct Trouble<'a> {
+pub(super) struct Symptom<'a> {
     pub(super) kind: SubjectKind,
     pub(super) name: &'a str,
     pub(super) lasts: Duration,
@@ -33,7 +33,7 @@ pub(super) struct Trouble<'a> {
     pub(super) has_moved_traffic: bool,
 }
 
-impl<'a> Trouble<'a> {
+impl<'a> Symptom<'a> {
     /// The trouble of a subject that is not judged by its requests.
     pub(super) fn new(kind: SubjectKind, name: &'a str, lasts: Duration) -> Self {
         Self {
@@ -46,7 +46,7 @@ impl<'a> Trouble<'a> {
         }
     }
 
-    pub(super) fn of_requests(outcomes: &'a SubjectOutcomes) -> Self {
+    pub(super) fn from_requests(outcomes: &'a SubjectOutcomes) -> Self {
         let reason = verdict::leading_reason(outcomes).map(|leading| &leading.reason);
         Self {
             served_ago: outcomes.served_s_ago.map(Duration::from_secs),
@@ -182,7 +182,7 @@ fn has(changes: &ResourceChanges, name: &str) -> bool {
 }
 
 /// Returns the last change that has touched any route in the time `within` before `until`.
-pub(super) fn of_routes(node: &Node, until: SystemTime, within: Duration) -> Option<Change> {
+pub(super) fn for_routes(node: &Node, until: SystemTime, within: Duration) -> Option<Change> {
     let changes = node.telemetry.changes.newest_first();
     let found = changes.iter().find(|change| {
         (until - within..=until).contains(&change.at)

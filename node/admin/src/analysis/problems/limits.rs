@@ -39,7 +39,7 @@ mod tests {
     fn crowd_a_shard(limiter: &Limiter, policy: &LimitPolicy, now: Instant) {
         let owners = KeyOwners::new("a".into(), "eu".into());
         let mut shard = ShardSync::new(limiter, 0, owners, 1, now);
-        let view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
+        let view = ClusterView::new("a", &[("eu", "a"), ("eu", "b")]);
         shard.update_view(limiter, &view, now);
 
         let keys = (0_u32..).map(|value| policy.key_hasher().value(&value.to_le_bytes()).finish());

@@ -368,7 +368,7 @@ mod tests {
 
         MemberAnswer {
             member: member.into(),
-            page: page.map_err(NoAnswer::from),
+            reply: page.map_err(NoAnswer::from),
             waited: UNIX_EPOCH..UNIX_EPOCH,
         }
     }
@@ -428,7 +428,7 @@ mod tests {
             ],
         }));
         let (is_well, said) = lines(vec![MemberAnswer {
-            page,
+            reply: page,
             ..answer("a", Ok(&[]))
         }]);
         assert_eq!((is_well, &*said[0]), (false, "new things: x"));

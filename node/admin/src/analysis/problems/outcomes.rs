@@ -1,7 +1,7 @@
 //! Reports the listeners, providers, routes and services whose requests fail, whatever the cause,
 //! and output that is dropped.
 
-use super::changes::{self, Trouble};
+use super::changes::{self, Symptom};
 use crate::{analysis::watch::rounded, node::Node};
 use api::outcomes::{SubjectKind, SubjectOutcomes};
 use config::unix_seconds;
@@ -92,7 +92,7 @@ pub(super) fn report(
         let has_beginning = it.recent.failed + it.failed_in_a_row + it.interruption.unserved > 0
             || it.shift.seconds > 0.0;
         if has_beginning {
-            it.possible_cause = Trouble::of_requests(it).possible_cause(node);
+            it.possible_cause = Symptom::from_requests(it).possible_cause(node);
             it.change = it.possible_cause.as_ref().map(ToString::to_string);
         }
         subjects.confirm_shift(it, verdict::has_shifted(it));
@@ -146,7 +146,7 @@ fn report_deserted_routes(node: &Node, refusing: &SubjectOutcomes, found: &mut F
     for (route, silence) in node.telemetry.outcomes.deserted_routes(refusing, now) {
         // The last request is seen at the next check.
         let last_request = wall - silence.saturating_sub(super::INTERVAL);
-        if let Some(change) = changes::of_routes(node, last_request, 2 * super::INTERVAL) {
+        if let Some(change) = changes::for_routes(node, last_request, 2 * super::INTERVAL) {
             let cause = format_args!(
                 "route stopped receiving traffic, and requests for its paths {fate}; preceding \
                  change: {change}"

@@ -47,9 +47,9 @@ pub(super) fn report(
     let now = node.world.now();
     for live in node.supervision.awake(snapshot) {
         let name = &live.service.name;
-        of_endpoints(node, live, now, found);
-        of_refusals(live, now, found);
-        of_latency(live, tallies, now, found);
+        for_endpoints(node, live, now, found);
+        for_refusals(live, now, found);
+        for_latency(live, tallies, now, found);
 
         for (host, state) in live.state.resolved().states.iter() {
             if let DiscoveryState::Stale { why, .. } | DiscoveryState::Empty { why, .. } = state {
@@ -108,7 +108,7 @@ pub(super) fn report(
     }
 }
 
-fn of_endpoints(node: &Node, live: &LiveService, now: Instant, found: &mut FoundProblems) {
+fn for_endpoints(node: &Node, live: &LiveService, now: Instant, found: &mut FoundProblems) {
     let service = &live.service.name;
     let endpoints = live.endpoints.load();
     if endpoints.located.is_empty() {
@@ -188,7 +188,7 @@ fn kind_of_failing(node: &Node, live: &LiveService, subject: &str, now: Instant)
 }
 
 /// Reports the endpoints that refuse all of their requests, while the others serve theirs.
-fn of_refusals(live: &LiveService, now: Instant, found: &mut FoundProblems) {
+fn for_refusals(live: &LiveService, now: Instant, found: &mut FoundProblems) {
     // These send each caller to one endpoint, so the caller may be the cause.
     if matches!(
         live.service.balance,
@@ -248,7 +248,7 @@ fn health(report: Option<&EndpointReport>, unconnected: Option<(String, Duration
     }
 }
 
-fn of_latency(live: &LiveService, tallies: &Tallies, now: Instant, found: &mut FoundProblems) {
+fn for_latency(live: &LiveService, tallies: &Tallies, now: Instant, found: &mut FoundProblems) {
     let endpoints = live.endpoints.load();
     let slow = tallies.iter().filter(|(symptom, _, tally)| {
         *symptom == Symptom::SlowEndpoint && tally.recent() >= SLOW_REQUESTS_MIN

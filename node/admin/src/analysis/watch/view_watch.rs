@@ -51,7 +51,7 @@ impl ViewWatch {
 /// Returns the pairs of live members in which the first, a member of this region, has published
 /// that it does not see the second.
 pub(super) fn unseen_members(view: &ClusterView) -> Vec<UnseenMember> {
-    let matrix = VisibilityMatrix::of(view);
+    let matrix = VisibilityMatrix::from_view(view);
     let is_alive = |name: &Arc<str>| view.members.get(name).is_some_and(Member::is_alive);
     let rows = matrix
         .rows

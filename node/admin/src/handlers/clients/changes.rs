@@ -79,7 +79,7 @@ impl AdminRequest<'_> {
         });
 
         let has_state =
-            |content: &[u8]| EntityTag::of(content).matches_if_match(&self.head.headers);
+            |content: &[u8]| EntityTag::from_content(content).matches_if_match(&self.head.headers);
         let guarded = self.head.headers.contains_key(header::IF_MATCH);
         let state: Option<&StateCheck<'_>> = if guarded { Some(&has_state) } else { None };
 
@@ -115,7 +115,7 @@ impl AdminRequest<'_> {
 
         let mut headers = vec![(
             header::ETAG,
-            EntityTag::of(&clients::etag_content(&record)).header(),
+            EntityTag::from_content(&clients::etag_content(&record)).header(),
         )];
 
         if status == StatusCode::CREATED

@@ -47,7 +47,7 @@ impl AdminRequest<'_> {
 
         let new: NewUser = self.body()?;
         let records = &self.node.records;
-        let password = HashedPassword::of(records, &new.password)?;
+        let password = HashedPassword::new(records, &new.password)?;
         self.apply_change(StatusCode::CREATED, |given| {
             users::create(records, &new.name, password, new.rights(), given)
         })
@@ -60,7 +60,7 @@ impl AdminRequest<'_> {
         let password = change
             .password
             .take()
-            .map(|password| HashedPassword::of(records, &password))
+            .map(|password| HashedPassword::new(records, &password))
             .transpose()?;
         self.apply_change(StatusCode::OK, |given| {
             users::change(records, name, password, change, given)

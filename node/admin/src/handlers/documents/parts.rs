@@ -30,7 +30,7 @@ impl AdminRequest<'_> {
             }
         };
 
-        Ok(self.pending(request.of(
+        Ok(self.pending(request.for_document(
             &kind.document(name),
             Some(Arc::new(kind.content(name, spec).map_err(invalid)?)),
             expected,
@@ -49,7 +49,7 @@ impl AdminRequest<'_> {
             return Err(missing(kind, name));
         }
 
-        Ok(self.pending(request.of(&kind.document(name), None, expected)))
+        Ok(self.pending(request.for_document(&kind.document(name), None, expected)))
     }
 
     fn change_of_part(
@@ -88,7 +88,7 @@ impl AdminRequest<'_> {
             });
         }
 
-        let tag = part.map(|part| EntityTag::of(&json_body(&part)));
+        let tag = part.map(|part| EntityTag::from_content(&json_body(&part)));
         Ok((request, self.expectation(tag.as_ref(), revision)?))
     }
 }

@@ -21,7 +21,7 @@ impl ClusterSize {
 
     /// Counts the nodes and regions of a cluster. Members that are gone count too, because they may
     /// still serve. Those that have left do not.
-    pub(super) fn of(view: &ClusterView) -> Self {
+    pub(super) fn from_view(view: &ClusterView) -> Self {
         let there = || {
             view.members
                 .values()

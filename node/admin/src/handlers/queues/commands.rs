@@ -183,7 +183,7 @@ async fn command_members(
         for _ in 0..ROUNDS_MAX {
             let mut asking = Vec::new();
             for answer in answers {
-                let page = answer.page.map_err(String::from).and_then(read_answer);
+                let page = answer.reply.map_err(String::from).and_then(read_answer);
                 if matches!(&page, Ok(Some(result)) if result.running) {
                     asking.push(cluster.command_queue_at(answer.member.clone(), command));
                 }

@@ -32,7 +32,7 @@ pub(super) fn paths() -> Vec<AdminPath> {
             operations: operations([get(
                 "askMember",
                 "Forward an admin API read request to another member.",
-                |request, path| request.of_member(&path[0], &path[1]),
+                |request, path| request.for_member(&path[0], &path[1]),
             )]),
             ..CLUSTER
         },

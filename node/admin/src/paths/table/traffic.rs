@@ -20,7 +20,7 @@ pub(super) fn paths() -> Vec<AdminPath> {
                 "showOfAllMembers",
                 "Get `overview`, `upstreams`, `limits`, `limit-totals` or `traffic` from every \
                  member.",
-                |request, path| request.of_each_member(&path[0]),
+                |request, path| request.for_each_member(&path[0]),
             )]),
             ..CLUSTER
         },

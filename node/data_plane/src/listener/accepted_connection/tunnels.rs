@@ -191,7 +191,7 @@ impl AcceptedConnection {
             address,
             mut received,
         } = opening;
-        if let Some(socket) = TunnelSocket::of(&stream) {
+        if let Some(socket) = TunnelSocket::from_stream(&stream) {
             socket.keep_alive();
         }
 

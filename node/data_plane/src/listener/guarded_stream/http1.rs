@@ -81,7 +81,7 @@ impl GuardedStream {
 
         if let Poll::Ready(Err(error)) = &polled
             && let Some(why @ (MalformedMessage::Head | MalformedMessage::Fragment)) =
-                MalformedMessage::of(error)
+                MalformedMessage::from_error(error)
         {
             // hyper would close the connection without a response.
             (self.http1.keeps_connection, self.http1.malformed) = (true, Some(why));
@@ -148,12 +148,12 @@ impl GuardedStream {
     }
 
     pub(crate) fn takes_files(&mut self) -> bool {
-        PlainSocket::of(&mut self.io).is_some()
+        PlainSocket::from_stream(&mut self.io).is_some()
     }
 
     pub(crate) fn allow_large_parts(&mut self, are_allowed: bool) {
         if std::mem::replace(&mut self.takes_large_parts, are_allowed) != are_allowed
-            && let Some(socket) = PlainSocket::of(&mut self.io)
+            && let Some(socket) = PlainSocket::from_stream(&mut self.io)
         {
             socket.allow_large_parts(are_allowed);
         }
@@ -174,7 +174,7 @@ impl GuardedStream {
 
         let is_last = self.timer.is_sequel(Sequel::Close) && !self.timer.has_active_request();
         if (is_head_of_file || is_last)
-            && let Some(mut socket) = PlainSocket::of(&mut self.io)
+            && let Some(mut socket) = PlainSocket::from_stream(&mut self.io)
         {
             return socket.poll_write_with_next(cx, bufs);
         }
@@ -190,7 +190,7 @@ impl GuardedStream {
     ) -> Poll<io::Result<usize>> {
         // Closing with an unread empty line of the caller would reset the connection.
         self.poll_caller_closed(cx)?;
-        let sent = PlainSocket::of(&mut self.io)
+        let sent = PlainSocket::from_stream(&mut self.io)
             .ok_or(io::ErrorKind::Unsupported)?
             .poll_send(cx, file, part);
         self.note_write(&sent);

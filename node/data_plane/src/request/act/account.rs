@@ -173,7 +173,7 @@ fn account_of(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Optio
         .providers
         .iter()
         .find(|provider| Some(provider.index) == context.accepted_by)?;
-    Account::of(
+    Account::new(
         &accepting.provider.token_policy()?.issuer,
         &admitted.identity.as_ref()?.claims,
     )
@@ -252,7 +252,7 @@ async fn apply(
             who: account.client,
             from: Some(client_ip),
             what: request_line,
-            made: has_new_key.then(|| format!("/v1/apikeys/{}", done.reply.api_key.id)),
+            created: has_new_key.then(|| format!("/v1/apikeys/{}", done.reply.api_key.id)),
             changed: done.changes,
             status: if has_new_key { 201 } else { 200 },
         };
@@ -363,7 +363,7 @@ async fn limits_of(
     let of_keys = providers
         .map(|live| &*live.provider)
         .filter(|provider| provider.method.is_api_key());
-    let caller = Caller::of_page(key.identity(), of_keys);
+    let caller = Caller::for_page(key.identity(), of_keys);
     let found = caller_limits::caller_limits(&caller, &admitted.checked, parts, context);
 
     let page = caller_limits::limits(environment, found, key.identity()).await;
@@ -380,7 +380,7 @@ fn key_json(key: &ApiKeyReport, state: &str) -> Value {
         id,
         name,
         scopes,
-        made,
+        created_at: made,
         expires,
         last_used,
         ..

@@ -217,7 +217,7 @@ fn broker_message(
     config: &QueueConfig,
     environment: &RequestEnvironment,
 ) -> BrokerMessage {
-    BrokerMessage::of(
+    BrokerMessage::new(
         new.message,
         new.group.as_deref(),
         &environment.signing_keys(config),
@@ -234,7 +234,7 @@ async fn read_message(
 ) -> Result<NewMessage, Rejection> {
     let body = read_body(forward, admitted, context).await?;
     let sent_body = forward.sent_body().unwrap_or(&body);
-    let key = message_key::of(forward, sent_body, enqueue, changed, admitted, context);
+    let key = message_key::message_key(forward, sent_body, enqueue, changed, admitted, context);
 
     let route = &admitted.live_route.route;
     let identity = admitted.identity.as_deref();

@@ -205,7 +205,7 @@ async fn find(search: FileSearch, context: &RequestContext) -> Result<Found, Fil
 
     let finding = tokio::time::timeout(
         DISK_TIMEOUT,
-        FileReader::of(context).run(move || search.find()),
+        FileReader::from_context(context).run(move || search.find()),
     );
     Box::pin(finding)
         .await
@@ -303,8 +303,11 @@ fn file_response(
     } else {
         usize::try_from(length).ok()
     };
-    let selection =
-        Conditions::of(request_headers).select(StatusCode::OK, &headers, length_for_ranges);
+    let selection = Conditions::from_headers(request_headers).select(
+        StatusCode::OK,
+        &headers,
+        length_for_ranges,
+    );
     let (status, part) = match selection {
         Selection::Unsatisfiable => return Err(Rejection::Range(length)),
         Selection::NotModified => (StatusCode::NOT_MODIFIED, 0..0),
@@ -356,7 +359,11 @@ fn file_body(file: OpenFile, part: Range<u64>, context: &RequestContext) -> Resp
         return ResponseBody::whole(content.slice(part.start as usize..part.end as usize));
     }
 
-    let body = UpstreamBody::File(Box::new(FileBody::new(file, part, FileReader::of(context))));
+    let body = UpstreamBody::File(Box::new(FileBody::new(
+        file,
+        part,
+        FileReader::from_context(context),
+    )));
     ResponseBody::streamed(StreamedBody::new(body, DISK_TIMEOUT, None, None))
 }
 

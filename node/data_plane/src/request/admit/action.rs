@@ -157,7 +157,7 @@ pub(crate) fn forward_target<'a>(
     // name, the caller must not set the field by another.
     if service.methods.is_some()
         && route.request.has_query_edits()
-        && let Some(names) = FieldNames::of(live, checked, &parts.method)
+        && let Some(names) = FieldNames::new(live, checked, &parts.method)
     {
         path = names.without_other_names(route, path);
     }

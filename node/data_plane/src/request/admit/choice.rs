@@ -51,7 +51,7 @@ impl<'a> Chosen<'a> {
             .map(move |destination| Self { route, destination })
     }
 
-    fn of_fallback(fallback: &'a LiveFallback) -> Self {
+    fn from_fallback(fallback: &'a LiveFallback) -> Self {
         Self {
             route: &fallback.route,
             destination: &fallback.route.sides()[0],
@@ -119,7 +119,7 @@ fn among_several<'a>(
     // route's own service answers.
     let may_use_fallbacks =
         may_fail_over(checked, parts) && !cache::takes(live, &parts.method) && !caller.is_refused();
-    let candidates = Candidates::of(live, |_| may_use_fallbacks, hooks);
+    let candidates = Candidates::new(live, |_| may_use_fallbacks, hooks);
 
     // An MCP session, or a connection that the caller has authenticated, as with NTLM, ties the
     // request to one service.
@@ -182,7 +182,7 @@ pub(crate) fn next<'a>(
         Start::Side(side)
     };
 
-    let candidates = Candidates::of(route, |fallback| failed.leads_to(fallback), hooks);
+    let candidates = Candidates::new(route, |fallback| failed.leads_to(fallback), hooks);
     let chosen = candidates.choose(start, parts);
     let stays = std::ptr::eq(chosen.destination, destination);
     (!stays).then_some(chosen)
@@ -194,7 +194,7 @@ pub(crate) fn destination_of<'a>(
     service: &Arc<LiveService>,
 ) -> Option<Chosen<'a>> {
     Chosen::sides_of(live)
-        .chain(live.fallbacks().map(Chosen::of_fallback))
+        .chain(live.fallbacks().map(Chosen::from_fallback))
         .find(|chosen| Arc::ptr_eq(&chosen.destination.service, service))
 }
 
@@ -248,7 +248,7 @@ struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    fn of(
+    fn new(
         live: &'a LiveRoute,
         takes_request: impl Fn(&Fallback) -> bool,
         hooks: &impl ChoiceHooks,
@@ -258,7 +258,7 @@ impl<'a> Candidates<'a> {
         let fallbacks = live
             .fallbacks()
             .filter(|fallback| takes_request(&fallback.config));
-        all.extend(fallbacks.map(Chosen::of_fallback));
+        all.extend(fallbacks.map(Chosen::from_fallback));
 
         let now = if all.len() > sides {
             hooks.time_for_health()

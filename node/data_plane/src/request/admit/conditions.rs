@@ -118,7 +118,7 @@ enum Moment {
 }
 
 impl Moment {
-    fn of(expression: &Expression, live: &LiveRoute) -> Self {
+    fn new(expression: &Expression, live: &LiveRoute) -> Self {
         if live.has_lookups && expression.reads_lookups() {
             Self::AfterLookups
         } else {
@@ -135,7 +135,7 @@ fn unmet_condition<'r>(
 ) -> Option<(&'r Expression, Option<bool>)> {
     let conditions = request.live.route.conditions().iter();
     conditions
-        .filter(|condition| Moment::of(condition, request.live) == moment)
+        .filter(|condition| Moment::new(condition, request.live) == moment)
         .map(|it| (&**it, request.holds(it, ExpressionUse::Require, hooks)))
         .find(|(_, holds)| *holds != Some(true))
 }
@@ -186,7 +186,7 @@ fn computed_values(
 ) -> Vec<(Arc<Expression>, String)> {
     let mut values = Vec::new();
     for (key, expression) in request.live.route.computed_values() {
-        if Moment::of(expression, request.live) != moment {
+        if Moment::new(expression, request.live) != moment {
             continue;
         }
 

@@ -21,7 +21,7 @@ use crate::request::{
 use actors::{
     credentials::{
         api_keys::{ApiKey, RefusedApiKey},
-        certificate::ShownCertificate,
+        certificate::PresentedCertificate,
         identity::Identity,
         session::SessionFault,
     },
@@ -55,7 +55,7 @@ impl RoutingHooks for RequestContext {
     }
 
     fn forwarding_ignored(&mut self, headers: &HeaderMap) {
-        self.report.ignored_forwarding = IgnoredForwarding::of(headers);
+        self.report.ignored_forwarding = IgnoredForwarding::from_headers(headers);
     }
 
     fn find_route<'t>(
@@ -129,7 +129,7 @@ impl BodyHooks for RequestContext {
 }
 
 impl AuthHooks for RequestContext {
-    fn client_certificate(&self) -> Option<&ShownCertificate> {
+    fn client_certificate(&self) -> Option<&PresentedCertificate> {
         self.connection.tls.as_ref()?.certificate.as_deref()
     }
 
@@ -296,7 +296,7 @@ impl BanHooks for RequestContext {
 impl LimitHooks for RequestContext {
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection> {
         limits
-            .decide_remotely(&LimitDeciders::of(self.environment()))
+            .decide_remotely(&LimitDeciders::from_environment(self.environment()))
             .await
     }
 

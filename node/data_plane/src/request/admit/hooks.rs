@@ -19,7 +19,7 @@ use crate::request::{
 use actors::{
     credentials::{
         api_keys::{ApiKey, RefusedApiKey},
-        certificate::ShownCertificate,
+        certificate::PresentedCertificate,
         identity::Identity,
         token_verifier::TokenRefusal,
     },
@@ -142,7 +142,7 @@ pub trait AuthHooks: RequestFacts {
     }
 
     /// The certificate that the listener has verified, if the caller has shown one.
-    fn client_certificate(&self) -> Option<&ShownCertificate> {
+    fn client_certificate(&self) -> Option<&PresentedCertificate> {
         None
     }
 

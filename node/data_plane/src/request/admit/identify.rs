@@ -17,7 +17,7 @@ pub(crate) use credentials::check_served_method;
 pub(crate) use recorded::answers_of_all_providers;
 
 use self::{
-    credentials::{ShownRequest, apply_edits, query_without_credentials},
+    credentials::{PresentedCredentials, apply_edits, query_without_credentials},
     refusal::IdentityRefusal,
     tally::{Tally, TallyState},
 };
@@ -27,7 +27,7 @@ use super::{
     limits,
 };
 use crate::request::{
-    features::login::ShownSession,
+    features::login::PresentedSession,
     rejection::{CredentialRefusal, Rejection},
     state::head::CheckedRequest,
 };
@@ -126,7 +126,7 @@ enum WaitReason {
     /// The signature of a webhook covers the body, which has not been read yet.
     Body(SignedHead),
     /// The login session has to be refreshed first, or its cookie has to be encrypted again.
-    Session(Box<ShownSession>),
+    Session(Box<PresentedSession>),
     /// The issuer has to be asked again about an opaque token that has been valid.
     KnownToken,
     ExternalService,
@@ -156,12 +156,12 @@ struct Inquiry<'a> {
     access: &'a AccessRules,
     /// The request's route. `None` if the request goes to no endpoint.
     route: Option<&'a LiveRoute>,
-    request: ShownRequest<'a>,
+    request: PresentedCredentials<'a>,
 }
 
 impl<'a> Inquiry<'a> {
-    fn of_route(live: &'a LiveRoute, parts: &'a Parts, checked: &'a CheckedRequest<'a>) -> Self {
-        let request = ShownRequest::new(Some(&live.route), parts, checked);
+    fn for_route(live: &'a LiveRoute, parts: &'a Parts, checked: &'a CheckedRequest<'a>) -> Self {
+        let request = PresentedCredentials::new(Some(&live.route), parts, checked);
         Self {
             providers: &live.providers,
             access: &live.route.access,
@@ -197,7 +197,7 @@ pub(crate) fn from_memory(
     }
 
     let mut pending = PendingIdentity::new(live.route.auth_rule);
-    pending.ask_from_memory(&Inquiry::of_route(live, parts, checked), hooks);
+    pending.ask_from_memory(&Inquiry::for_route(live, parts, checked), hooks);
     if pending.waiting.is_empty() {
         apply_edits(parts, checked, live, pending.token_edits);
         return Identification::Decided(pending.tally.outcome(&live.providers, &live.route.access));
@@ -284,7 +284,7 @@ pub(crate) fn identify_by_any(
         providers,
         access,
         route: None,
-        request: ShownRequest::new(None, parts, checked),
+        request: PresentedCredentials::new(None, parts, checked),
     };
     pending.ask_from_memory(&inquiry, hooks);
 

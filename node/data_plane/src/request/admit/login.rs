@@ -154,7 +154,7 @@ impl LoginVisit {
         Box::new(Self {
             page,
             logins,
-            site: Site::of(checked),
+            site: Site::from_head(checked),
             cookies: checked.login_cookies.clone().unwrap_or_default(),
             target: checked.query.to_string(),
             refusal: None,

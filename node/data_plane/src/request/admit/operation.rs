@@ -392,14 +392,14 @@ impl NamedOperation<'_> {
         parts: &Parts,
         hooks: &mut impl BodyHooks,
     ) -> Result<(), Rejection> {
-        let names = FieldNames::of(live, checked, &parts.method);
+        let names = FieldNames::new(live, checked, &parts.method);
         self.check_url(live, names.as_ref(), checked)?;
 
         // The remaining places exist only in a request that is translated to gRPC.
         let Some(names) = names else { return Ok(()) };
         let method = live.route.request.method_for(&parts.method);
         let has_message_in_query = method == Method::GET
-            && ConnectForm::of(method, &parts.headers, &checked.query).is_some();
+            && ConnectForm::new(method, &parts.headers, &checked.query).is_some();
         if has_message_in_query || self.differs_in_path(live, method, checked) {
             return Err(UnclearBody::UrlDiffers.into());
         }

@@ -35,7 +35,7 @@ pub(crate) fn check(
 
     let is_checked_later = choice::defers_checks(live)
         || cache::takes(live, &parts.method)
-        || queueing::of(live, &parts.headers).is_some();
+        || queueing::enqueue_settings(live, &parts.headers).is_some();
     if is_checked_later {
         return Ok(());
     }

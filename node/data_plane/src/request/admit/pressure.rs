@@ -22,6 +22,6 @@ pub(crate) fn check(
     hooks: &impl OverloadHooks,
 ) -> Result<(), Rejection> {
     hooks.check_pressure(|| {
-        importance::of(&checked.key_inputs(&parts.headers, &live.route, caller.identity()))
+        importance::importance(&checked.key_inputs(&parts.headers, &live.route, caller.identity()))
     })
 }

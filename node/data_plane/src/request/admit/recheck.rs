@@ -144,7 +144,7 @@ impl OpenAccess {
         let provider = &live.provider;
         let environment = &self.connection.environment;
         let records = &*environment.keys;
-        let refused = |why| Rejection::of_open_connection(CredentialRefusal::Key(why));
+        let refused = |why| Rejection::for_open_connection(CredentialRefusal::Key(why));
 
         let is_cut_off = provider
             .stale_ok

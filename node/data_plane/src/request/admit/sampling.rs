@@ -76,7 +76,7 @@ pub(crate) fn keep(
         .declared_length
         .is_none_or(|length| (1..=shape::SIZE_MAX as u64).contains(&length));
     let body = if may_fit {
-        let content = ContentHead::of(&request.parts.headers);
+        let content = ContentHead::from_headers(&request.parts.headers);
         shape::has_shape(&content).then_some(content)
     } else {
         None
@@ -98,7 +98,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
     let mut sampled = SampledRequest {
         at: context.started(),
         weight,
-        chance: context.trace().chance(),
+        random_bits: context.trace().sampling_bits(),
         listener: arrival.connection.listener.name.clone(),
         connection,
         method: parts.method.clone(),

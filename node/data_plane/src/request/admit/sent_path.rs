@@ -73,7 +73,7 @@ fn check_stricter_routes(
         &parts.headers,
     );
     let matched = routing::find_again(table, &own, parts).map(|route| &route.id);
-    let readings = PathReadings::of(&checked.path.text)
+    let readings = PathReadings::from_path(&checked.path.text)
         .ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
 
     for reading in &readings.all {
@@ -161,7 +161,7 @@ fn guards_paths_of(other: &Route, route: &Route, checked: &CheckedRequest<'_>) -
         let theirs = &other.matcher.path.segments;
         let ours = &route.matcher.path.segments;
         let is_wider = theirs.len() < ours.len() && ours.starts_with(theirs);
-        return !is_wider || StableStart::of(&checked.path.text).may_climb;
+        return !is_wider || StableStart::from_path(&checked.path.text).may_climb;
     }
 
     other.shares_endpoints_with(route)
@@ -212,7 +212,7 @@ fn decide(
         prefix,
     };
     let mut readings_for_expressions = Vec::new();
-    if !request.is_decided_by(&StableStart::of(endpoint_path)) {
+    if !request.is_decided_by(&StableStart::from_path(endpoint_path)) {
         let readings = request.check_readings(endpoint_path)?;
         if live.has_expressions {
             readings_for_expressions = readings;
@@ -249,7 +249,7 @@ fn check_route_accepts(
     }
 
     if route.refuses_above_root
-        && PathReadings::of(sent).is_some_and(|readings| readings.leaves_root)
+        && PathReadings::from_path(sent).is_some_and(|readings| readings.leaves_root)
     {
         return Err(Rejection::Path(PathRefusal::LeavesRoute));
     }
@@ -275,7 +275,7 @@ fn passes_as_sent(route: &Route, sent: &str) -> bool {
     // A service that judges the path is shown the normal form, so the endpoint must not be able to
     // read anything else.
     !route.has_path_judged()
-        || PathReadings::of(sent).is_some_and(|readings| readings.all.len() <= 1)
+        || PathReadings::from_path(sent).is_some_and(|readings| readings.all.len() <= 1)
 }
 
 /// Returns the start of the normalised path that the route's `strip_prefix` removes. Empty if the
@@ -384,7 +384,7 @@ impl AmbiguousRequest<'_> {
     /// rules. Returns these interpretations, as callers would have to send them.
     fn check_readings(&self, rest: &str) -> Result<Vec<String>, Rejection> {
         let readings =
-            PathReadings::of(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
+            PathReadings::from_path(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
         if readings.leaves_root && self.is_confined() {
             return Err(Rejection::Path(PathRefusal::LeavesRoute));
         }
@@ -446,7 +446,7 @@ impl AmbiguousRequest<'_> {
     fn service_operation(&self, document: &RouteDocument, reading: &str) -> Option<usize> {
         let route = &self.live.route;
         let whole = [self.prefix, reading].concat();
-        let path = NormalPath::of_reading(&whole);
+        let path = NormalPath::from_reading(&whole);
         let path = transform::rewritten_path(route, &path, PathOwner::Anyone).ok()?;
         let method = route.request.method_for(&self.parts.method);
         routing::operation_index(document, method, &path)
@@ -499,7 +499,7 @@ impl AmbiguousRequest<'_> {
         }
 
         if let Some(operations) = &route.operations {
-            let path = NormalPath::of_reading(reading);
+            let path = NormalPath::from_reading(reading);
             match routing::find_operation(operations, route, &path, parts) {
                 Ok(Some(position)) => route = &operations.routes[position],
                 Ok(None) => {}

@@ -32,7 +32,7 @@ pub(crate) fn check_head(
     arrival: &Arrival<'_, '_>,
     aside: &mut MaybeSetAside,
 ) -> Result<CheckedHead, Rejection> {
-    let refusal = Rejection::of_head(error, &parts.headers);
+    let refusal = Rejection::for_head(error, &parts.headers);
     if transparent_routes(arrival).is_none() {
         return Err(refusal);
     }
@@ -108,7 +108,7 @@ pub(crate) fn require_route(
     let routing =
         checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
 
-    if ListenerPath::of(checked, connection.listener, &snapshot.gateway.tokens).is_some() {
+    if ListenerPath::new(checked, connection.listener, &snapshot.gateway.tokens).is_some() {
         return Err(refusal.clone());
     }
 
@@ -163,7 +163,7 @@ fn restore_or_refuse(
             checked.head.upgrade = Some(Upgrade::Other);
         }
     } else if checked.head.offers_other_upgrade() {
-        hooks.something_dropped(hints::of_dropped_upgrade());
+        hooks.something_dropped(hints::for_dropped_upgrade());
     }
 
     if checked.head.has_underscores() {
@@ -213,7 +213,7 @@ fn restore_underscored(
     }
 
     if let Some((name, is_imitation)) = first_dropped {
-        hooks.something_dropped(hints::of_dropped_header(&name, is_imitation, route));
+        hooks.something_dropped(hints::for_dropped_header(&name, is_imitation, route));
     }
 }
 
@@ -235,7 +235,7 @@ fn drop_imitations(
 
     if let Some((name, _)) = dropped.first() {
         let is_imitation = true;
-        hooks.something_dropped(hints::of_dropped_header(name, is_imitation, &live.route));
+        hooks.something_dropped(hints::for_dropped_header(name, is_imitation, &live.route));
     }
 }
 

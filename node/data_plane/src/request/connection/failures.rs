@@ -25,7 +25,9 @@ pub(crate) fn count(
         SubjectKind::Listener,
         || listener.name.as_str(),
     );
-    counter.count(Unserved::new(Outcome::Refused, &|| Reason::of_text(cause)));
+    counter.count(Unserved::new(Outcome::Refused, &|| {
+        Reason::from_text(cause)
+    }));
     remember(environment, listener, caller, cause);
 }
 

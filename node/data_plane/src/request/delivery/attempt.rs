@@ -286,7 +286,7 @@ impl Delivery {
 
         let reply = match answered {
             Ok(response) => self.read_reply(response).await,
-            Err(rejection) => Reply::of_rejection(&rejection),
+            Err(rejection) => Reply::from_rejection(&rejection),
         };
         let has_failed = reply.verdict != Verdict::Done;
         endpoint_attempts.end(world.now(), has_failed, None);
@@ -344,7 +344,7 @@ impl Delivery {
 
         let retry_after = retry_after(&head.headers, Some(self.environment.world.wall_time()));
         Reply {
-            verdict: Verdict::of(status, retry_after, self.settings().statuses.as_deref()),
+            verdict: Verdict::new(status, retry_after, self.settings().statuses.as_deref()),
             status: head.status,
             error_code: None,
             body_length,
@@ -375,7 +375,7 @@ impl Delivery {
         let success = response.filter(|response| response.status().as_u16() < 400);
         if (success.is_some() || endpoint_attempts.is_in_doubt())
             && cache::is_anywhere(&snapshot, &self.environment)
-            && let Some(write) = PendingPurge::of_message(message, &self.live.route.route)
+            && let Some(write) = PendingPurge::for_message(message, &self.live.route.route)
         {
             write.purge(
                 success.map(|response| WriteResponse {
@@ -430,7 +430,7 @@ impl Delivery {
 
         // The delivery keeps the id of the request that has queued the message.
         let trusts_given_id = true;
-        let request_id = RequestId::of(
+        let request_id = RequestId::from_headers(
             &headers,
             trusts_given_id,
             world.wall_time(),
@@ -461,11 +461,11 @@ impl Delivery {
 }
 
 impl Reply {
-    fn of_rejection(rejection: &Rejection) -> Self {
+    fn from_rejection(rejection: &Rejection) -> Self {
         let status = rejection.status();
         let verdict = match rejection {
             Rejection::Unreachable => Verdict::Busy(None),
-            _ => Verdict::of(status.as_u16(), None, None),
+            _ => Verdict::new(status.as_u16(), None, None),
         };
 
         Self {
@@ -493,7 +493,7 @@ impl Verdict {
     /// queue is configured to retry. Unless they are among those, 429 and 503 postpone the delivery
     /// without using up an attempt. Without that setting, 408, 409, 425 and the other server errors
     /// are retried.
-    fn of(status: u16, retry_after: Option<Duration>, retried: Option<&[u16]>) -> Self {
+    fn new(status: u16, retry_after: Option<Duration>, retried: Option<&[u16]>) -> Self {
         match status {
             200..300 => Self::Done,
             _ if retried.is_some_and(|statuses| statuses.contains(&status)) => Self::Failed,

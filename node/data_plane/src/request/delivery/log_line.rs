@@ -46,14 +46,14 @@ impl Delivery {
         let outcome = RequestOutcome {
             status: status.as_u16(),
             has_error,
-            result: Outcome::of_status(status.as_u16()),
+            result: Outcome::from_status(status.as_u16()),
             is_retried: attempt > 1,
             waited: duration,
         };
-        let is_logged = settings.log.wants(status, has_error, trace.chance());
+        let is_logged = settings.log.wants(status, has_error, trace.sampling_bits());
 
         // `None` if the attempt is not kept among the recent requests.
-        let kind = RequestKind::of(&outcome, &settings.requests, trace.chance());
+        let kind = RequestKind::new(&outcome, &settings.requests, trace.sampling_bits());
         if !is_logged && kind.is_none() {
             return;
         }
@@ -130,7 +130,7 @@ impl Delivery {
     /// Returns the trace in a message's headers, with the span of this attempt if it has one.
     fn trace_of(&self, message: &Message, span_id: Option<SpanId>) -> Trace {
         let [high, low, span] = self.environment.world.random_triple();
-        let mut trace = Trace::of(&message.headers, span, [high, low]);
+        let mut trace = Trace::from_headers(&message.headers, span, [high, low]);
         if let Some(span_id) = span_id {
             trace.span_id = span_id;
         }

@@ -44,7 +44,7 @@ pub struct CopyResources {
 impl Default for CopyResources {
     fn default() -> Self {
         Self {
-            memory: MemoryBudget::of(COPIES_MEMORY_MAX),
+            memory: MemoryBudget::with_limit(COPIES_MEMORY_MAX),
             thread: Semaphore::new(1),
         }
     }

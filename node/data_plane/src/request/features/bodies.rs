@@ -134,7 +134,7 @@ async fn check_and_change(
     if let Some(sent) = forward.sent_body() {
         shadow = check_sent_body(&incoming, sent, context).await?.or(shadow);
         rules = BodyRules {
-            head: ContentHead::of(&forward.request.headers),
+            head: ContentHead::from_headers(&forward.request.headers),
             is_checked: true,
             ..rules
         };
@@ -182,7 +182,7 @@ async fn process_whole_body(
     if let Some(call) = &call {
         work.message = call.body_message();
         let captured = call.captured_body_fields();
-        work.path_fields = captured.iter().map(PathField::of).collect();
+        work.path_fields = captured.iter().map(PathField::from_capture).collect();
     }
     let worked = run_body_work(work, context).await?;
 

@@ -174,19 +174,19 @@ async fn find_or_fetch_under(
 ) -> Result<Option<Response<ResponseBody>>, Rejection> {
     let request = &forward.request;
     let environment = &context.connection.environment;
-    let directives = RequestDirectives::of(&request.headers);
-    let conditions = Conditions::of(&request.headers);
+    let directives = RequestDirectives::from_headers(&request.headers);
+    let conditions = Conditions::from_headers(&request.headers);
     let now = context.started();
     let found =
         Lookup::new(&environment.cache, route, key).find(&request.headers, || sent(context), now);
 
     if let Some(usable) = &found.usable
-        && let age = ResponseAge::of(usable, now)
+        && let age = ResponseAge::from_usable(usable, now)
         && age.reuse(&directives) == Reuse::Fresh
     {
         context.report.cache = Some(CacheOutcome {
             ttl: Some(age.ttl()),
-            ..CacheOutcome::of(CacheResult::Hit)
+            ..CacheOutcome::from_result(CacheResult::Hit)
         });
         return respond::from_stored(
             &usable.response,
@@ -221,7 +221,7 @@ fn bypass(
 ) -> Result<Option<Response<ResponseBody>>, Rejection> {
     context.report.cache = Some(CacheOutcome {
         not_stored: Some(why),
-        ..CacheOutcome::of(CacheResult::Bypass)
+        ..CacheOutcome::from_result(CacheResult::Bypass)
     });
     route.metrics.count_not_stored(why as usize, why.as_str());
 
@@ -244,7 +244,7 @@ pub(crate) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext
     if is_write(context.method(), &admitted.live_route.route)
         && is_anywhere(&environment.snapshot.load(), environment)
     {
-        context.write = Some(Box::new(PendingPurge::of_request(admitted, context)));
+        context.write = Some(Box::new(PendingPurge::for_request(admitted, context)));
     }
 }
 
@@ -284,7 +284,7 @@ fn finish_write(
     let is_in_doubt = context.attempts.is_in_doubt();
     if is_success || is_in_doubt {
         let links = if is_success {
-            LinkMap::of(admitted)
+            LinkMap::from_admitted(admitted)
         } else {
             None
         };

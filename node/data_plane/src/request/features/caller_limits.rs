@@ -44,7 +44,7 @@ pub(crate) struct CallerLimit {
 impl CallerLimit {
     /// Returns the caller's use of one limit. `None` where the limit is for other plans, is in
     /// shadow mode, or counts by a part of a route's path.
-    fn of(
+    fn new(
         environment: &RequestEnvironment,
         limited: &LiveLimit,
         keys: &KeyInputs<'_>,
@@ -173,7 +173,7 @@ pub(crate) fn caller_limits(
                     .all(is_met)
                 && seen.insert(limited.limit.name.clone())
             {
-                found.extend(CallerLimit::of(environment, limited, &keys, now));
+                found.extend(CallerLimit::new(environment, limited, &keys, now));
             }
         }
     }

@@ -76,16 +76,16 @@ impl ResponseCompression {
     /// Reads a request's preferences for compression. Returns `None` if the route does not
     /// compress.
     #[inline]
-    pub(crate) fn of_route(live: &LiveRoute, parts: &mut Parts) -> Option<Box<Self>> {
+    pub(crate) fn for_route(live: &LiveRoute, parts: &mut Parts) -> Option<Box<Self>> {
         live.route
             .compress
-            .then(|| Box::new(Self::of_request(&parts.method, &mut parts.headers)))
+            .then(|| Box::new(Self::for_request(&parts.method, &mut parts.headers)))
     }
 
     /// Reads `Accept-Encoding`, and removes shoal's compression suffixes from the ETags in
     /// `If-None-Match` and `If-Match`, because the endpoint does not know them.
-    fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
-        let accepted = AcceptedCodings::of(headers);
+    fn for_request(method: &Method, headers: &mut HeaderMap) -> Self {
+        let accepted = AcceptedCodings::from_headers(headers);
 
         // A 304 tells the caller to use its own copy, so that copy must be in a coding which this
         // request accepts. Other tags keep their suffix, and so never match.
@@ -241,7 +241,7 @@ impl ResponseCompression {
 
 /// The codings that a caller accepts, the best first.
 pub(crate) fn accepted_codings(headers: &HeaderMap) -> Vec<ContentCoding> {
-    AcceptedCodings::of(headers).in_order()
+    AcceptedCodings::from_headers(headers).in_order()
 }
 
 /// Changes the head to that of the compressed response.

@@ -338,7 +338,7 @@ impl RequestInputs for Inputs<'_> {
             }
             Input::Sent(name) => grpc_field(name, self.live, checked, self.parts)
                 .or_else(|| checked.sent.as_ref()?.input(name)),
-            _ => of_identity(input, identity, route),
+            _ => for_identity(input, identity, route),
         };
 
         found.unwrap_or(InputValue::Missing)
@@ -376,7 +376,7 @@ impl RequestInputs for KnownCaller<'_> {
                 InputValue::Text(self.client_ip.to_string().into())
             }
             _ if input.needs_identity() => {
-                of_identity(input, self.identity, self.route).unwrap_or(InputValue::Missing)
+                for_identity(input, self.identity, self.route).unwrap_or(InputValue::Missing)
             }
             _ => InputValue::Unknown("differs between requests"),
         }
@@ -384,7 +384,7 @@ impl RequestInputs for KnownCaller<'_> {
 }
 
 /// Reads an input that [needs an identity](Input::needs_identity).
-fn of_identity<'i>(
+fn for_identity<'i>(
     input: &Input,
     identity: Option<&'i Identity>,
     route: &Route,
@@ -453,7 +453,7 @@ pub(crate) fn grpc_field(
         return None;
     };
 
-    let names = FieldNames::of(live, checked, &parts.method)?;
+    let names = FieldNames::new(live, checked, &parts.method)?;
     let mut values = names.values(&checked.query, name);
     let value = values.next()?;
     if values.next().is_some() {

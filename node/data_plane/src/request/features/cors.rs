@@ -128,7 +128,7 @@ pub(crate) fn add_headers(
 
     // Scripts have to read the status of a gRPC-Web call, and the id of a queued message.
     let mut exposed: Vec<HeaderName> = cors.expose.to_vec();
-    if WebForm::of(headers).is_some() {
+    if WebForm::from_headers(headers).is_some() {
         exposed.extend(EXPOSED);
     }
     if live.route.enqueue.is_some() {

@@ -234,7 +234,7 @@ impl Rejection {
         let rules = context.report.rules.as_ref();
         let mcp_id = rules.and_then(|rules| rules.mcp_id.as_ref());
 
-        client_form::of(live, mcp_id, kind.title, &self.detail(), kind.code)
+        client_form::client_form(live, mcp_id, kind.title, &self.detail(), kind.code)
     }
 
     #[inline(always)]
@@ -318,7 +318,7 @@ impl Rejection {
         let Self::Processor(response) = self else {
             return HeaderMap::new();
         };
-        if ImmediateStatus::of(response).is_none() {
+        if ImmediateStatus::from_response(response).is_none() {
             return HeaderMap::new();
         }
 

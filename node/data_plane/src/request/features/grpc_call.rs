@@ -66,7 +66,7 @@ pub(crate) async fn begin(
 
     let context = CallContext {
         apis: &context.snapshot.gateway.apis,
-        ..CallContext::of(context)
+        ..CallContext::from_context(context)
     };
     if !transcoding::is_grpc_content(&forward.request.headers) {
         forward.restore_call_headers();
@@ -124,7 +124,7 @@ pub(crate) async fn begin_request(
             return Err(CallRefusal::Path.into());
         }
 
-        let form = WebForm::of(&request.headers);
+        let form = WebForm::from_headers(&request.headers);
         if let Some(method) = named_method(transcoder.as_deref(), request)
             && form != Some(WebForm::Text)
             && method.takes_stream()
@@ -141,7 +141,7 @@ pub(crate) async fn begin_request(
     // The caller speaks Connect. If the path names no method that the service is known to have,
     // the request is treated as JSON below.
     let query = request.path.query().unwrap_or_default();
-    if let Some(form) = ConnectForm::of(&request.method, &request.headers, query) {
+    if let Some(form) = ConnectForm::new(&request.method, &request.headers, query) {
         let method = named_method(transcoder.as_deref(), request);
         if method.is_some() || matches!(call.methods, GrpcMethods::Unknown) {
             extensions.insert(form);
@@ -344,7 +344,7 @@ impl CallRequest<'_> {
                 let rejection = self
                     .context
                     .upload
-                    .and_then(|upload| Rejection::of_upload(upload));
+                    .and_then(|upload| Rejection::for_upload(upload));
                 return Err(rejection.unwrap_or(Rejection::CallerGone));
             };
 
@@ -439,7 +439,7 @@ pub(crate) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<Co
     }
 
     let query = parts.uri.query().unwrap_or_default();
-    let form = ConnectForm::of(&parts.method, &parts.headers, query)?;
+    let form = ConnectForm::new(&parts.method, &parts.headers, query)?;
 
     // A Connect call in binary protobuf need not have a header that declares it, so the path
     // decides.

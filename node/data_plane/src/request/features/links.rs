@@ -37,7 +37,7 @@ pub struct LinkMap<'a> {
 impl<'a> LinkMap<'a> {
     /// Builds the mapping from the endpoint's URLs in response headers to those that the caller
     /// uses. `None` if the route does not rewrite them.
-    pub fn of(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
+    pub fn from_admitted(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
         let route = &admitted.live_route.route;
         let checked = &admitted.checked;
         let rule = route

@@ -11,7 +11,7 @@ pub(crate) mod refusal_page;
 mod session;
 
 pub(crate) use refusal_page::RefusalPage;
-pub(crate) use session::{ShownSession, from_cookie, removal_of_cookie, renew};
+pub(crate) use session::{PresentedSession, from_cookie, removal_of_cookie, renew};
 
 use crate::request::state::head::{Arrival, CheckedRequest};
 use config::RoutingRequest;

@@ -70,7 +70,7 @@ pub(crate) fn copy(
 ) -> Option<Box<Copies>> {
     let mirrors = admitted.live_route.mirrors.as_ref()?;
     if let PreparedAction::Forward(forward) = action {
-        Copies::of(mirrors, forward, admitted, parts, context)
+        Copies::new(mirrors, forward, admitted, parts, context)
     } else {
         None
     }
@@ -105,7 +105,7 @@ pub fn why_not_copied(
         Some("the request is sent to a fallback")
     } else if !matches!(admitted.action, ResolvedAction::Forward(_)) {
         Some("the request is not forwarded to a service")
-    } else if queueing::of(admitted.live_route, sent).is_some() {
+    } else if queueing::enqueue_settings(admitted.live_route, sent).is_some() {
         Some("the request is stored in a queue")
     } else if cache.is_some_and(is_answered_by_cache) {
         Some("the request is served from the cache")
@@ -116,7 +116,7 @@ pub fn why_not_copied(
 
 impl Copies {
     #[inline(never)]
-    fn of(
+    fn new(
         mirrors: &LiveMirrors,
         forward: &mut PreparedForward<'_>,
         admitted: &AdmittedRequest<'_>,
@@ -189,7 +189,7 @@ impl Copies {
             .any(|recipient| recipient.mirror.config.compare);
         let answer = if is_compared {
             let memory = &context.connection.environment.copies.memory;
-            let (copy, answer) = AnswerCopy::of(response.status(), response.headers(), memory);
+            let (copy, answer) = AnswerCopy::new(response.status(), response.headers(), memory);
             response.body_mut().show_to(Box::new(copy));
             Some(answer)
         } else {
@@ -253,7 +253,7 @@ fn reserve_recipient(
     // A transparent route does not resolve `..` in a path. Such a path must not lead out of the
     // base path of the mirror's service.
     if route.transparent && to.service.service.base_path.is_some() {
-        let readings = PathReadings::of(forward.request.path.path());
+        let readings = PathReadings::from_path(forward.request.path.path());
         if readings.is_none_or(|readings| readings.leaves_root) {
             return Err(CopyResult::Failed);
         }

@@ -138,7 +138,7 @@ pub(crate) async fn finish(
 
     // A resumed stream may repeat the list at any time, and need not end.
     if live.is_mcp && is_stream && parts.method == Method::GET {
-        if ContentHead::of(response.headers()).is_packed() {
+        if ContentHead::from_headers(response.headers()).is_packed() {
             return Err(Rejection::ResponseBody);
         }
 

@@ -75,7 +75,7 @@ pub(crate) fn decide(
     request: &KeyInputs<'_>,
     hooks: &mut impl OverloadHooks,
 ) -> Result<(), Rejection> {
-    let importance = importance::of(request);
+    let importance = importance::importance(request);
     if hooks.ask_service_load(service, importance, caller_hash(request)) == Verdict::Pass {
         return Ok(());
     }

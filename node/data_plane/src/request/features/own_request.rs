@@ -78,7 +78,7 @@ impl Outgoing<'_> {
             ..Reason::default()
         };
 
-        match Outcome::of_status(status) {
+        match Outcome::from_status(status) {
             Outcome::Served => counter.count_success(|| path.path()),
             other => {
                 _ = counter.count(Unserved {

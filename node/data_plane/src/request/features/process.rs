@@ -219,7 +219,7 @@ fn conclude(
         result,
         note,
         rejection,
-    } = Conclusion::of(ended, config, on_failure);
+    } = Conclusion::new(ended, config, on_failure);
 
     processor.count(result);
     context.end_call(
@@ -246,7 +246,7 @@ struct Conclusion {
 }
 
 impl Conclusion {
-    fn of(
+    fn new(
         ended: Result<Option<String>, Stop>,
         config: &ProcessorConfig,
         on_failure: Rejection,
@@ -285,7 +285,7 @@ impl Conclusion {
 }
 
 fn details_of(response: &RefusedResponse) -> Option<String> {
-    ImmediateStatus::of(response)?.details.clone()
+    ImmediateStatus::from_response(response)?.details.clone()
 }
 
 /// Builds the request as the first processor is shown it.

@@ -12,7 +12,7 @@ pub(crate) const EXPOSED: [HeaderName; 3] =
 
 /// Returns the route's `enqueue` settings if this request is to be stored in a queue, which may
 /// depend on `Prefer: respond-async`.
-pub fn of<'a>(live: &'a LiveRoute, headers: &HeaderMap) -> Option<&'a Enqueue> {
+pub fn enqueue_settings<'a>(live: &'a LiveRoute, headers: &HeaderMap) -> Option<&'a Enqueue> {
     live.route
         .enqueue
         .as_deref()

@@ -150,7 +150,7 @@ async fn request_with_usage(
 #[inline(never)]
 pub(crate) fn hide(response: &mut Response<ResponseBody>) {
     if response.extensions_mut().remove::<UnaskedUsage>().is_some()
-        && let head = ContentHead::of(response.headers())
+        && let head = ContentHead::from_headers(response.headers())
         && &*head.media_type == "text/event-stream"
         && !head.is_packed()
     {

@@ -79,7 +79,7 @@ pub(crate) fn ask(
         .as_ref()
         .is_some_and(|awaited| awaited.streams.want_body());
     if is_get_or_head && let Some(awaited) = awaited.as_mut() {
-        awaited.conditions = Conditions::of(headers);
+        awaited.conditions = Conditions::from_headers(headers);
     }
 
     let edit_suffix = bodies::tag_suffix(admitted, context);
@@ -175,7 +175,7 @@ pub(crate) fn is_partial(response: &Response<ResponseBody>) -> bool {
 /// Whether the response body is whole, uncompressed and of a known size within `size_max`, so that
 /// [`read`] would neither change nor refuse it.
 pub(crate) fn is_readable_as_it_is(response: &Response<ResponseBody>, size_max: u64) -> bool {
-    let head = ContentHead::of(response.headers());
+    let head = ContentHead::from_headers(response.headers());
     let is_small = response
         .body()
         .size_hint()
@@ -192,7 +192,7 @@ pub(crate) async fn read(
     size_max: u64,
     context: &mut RequestContext,
 ) -> Result<WholeBody, Rejection> {
-    let head = ContentHead::of(response.headers());
+    let head = ContentHead::from_headers(response.headers());
     let coding = match head.coding {
         Some(coding) if !is_partial(response) => coding,
         _ => return Err(Rejection::ResponseUnprocessed),

@@ -28,7 +28,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 struct CallerHeaders(HeaderMap);
 
 impl CallerHeaders {
-    fn of(parts: &Parts) -> Self {
+    fn from_parts(parts: &Parts) -> Self {
         let mut headers = HeaderMap::new();
         if let Some(host) = parts.headers.get(header::HOST) {
             headers.insert(header::HOST, host.clone());
@@ -61,7 +61,7 @@ fn service_of(live: &LiveRoute) -> Option<&ErrorService> {
 #[inline(always)]
 pub(crate) fn begin(admitted: &AdmittedRequest<'_>, parts: &mut Parts) {
     if admitted.live_route.adapts_responses && service_of(admitted.live_route).is_some() {
-        let headers = CallerHeaders::of(parts);
+        let headers = CallerHeaders::from_parts(parts);
         parts.extensions.insert(headers);
     }
 }
@@ -104,7 +104,7 @@ pub(crate) async fn replace(
     let CallerHeaders(mut headers) = parts
         .extensions
         .remove()
-        .unwrap_or_else(|| CallerHeaders::of(parts));
+        .unwrap_or_else(|| CallerHeaders::from_parts(parts));
     headers.extend(errors.headers.iter().cloned());
     headers.insert("x-code", status.into());
     headers.insert(&X_REQUEST_ID, context.request_id().header());

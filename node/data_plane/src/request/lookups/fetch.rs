@@ -251,7 +251,7 @@ async fn judge(
         return Err(Failure::Status(status));
     }
 
-    let head = ContentHead::of(response.headers());
+    let head = ContentHead::from_headers(response.headers());
     let memory = context.environment().bodies.memory.clone();
     let parse = move |body: &[u8]| used.parse(body, &head, &memory);
     let parsed = bodies::work_on(body?, parse, context).await;

@@ -83,7 +83,7 @@ impl Values<'_> {
             host: None,
             caller: None,
             request_id: self.context.request_id(),
-            loop_mark: Some(self.admitted.live_route.loop_marks.of(listener)),
+            loop_mark: Some(self.admitted.live_route.loop_marks.get(listener)),
         };
         added.insert_into(&mut headers);
 

@@ -306,7 +306,7 @@ async fn own_limits(
         .map(|(provider, _)| &**provider);
 
     let found = caller_limits(
-        &Caller::of_page(identity, accepting),
+        &Caller::for_page(identity, accepting),
         checked,
         parts,
         context,
@@ -319,7 +319,7 @@ async fn own_usage(
     checked: &CheckedRequest<'_>,
     identity: &Identity,
 ) -> Result<Bytes, Rejection> {
-    if !Caller::of_page(identity, iter::empty()).may_see_usage() {
+    if !Caller::for_page(identity, iter::empty()).may_see_usage() {
         return Err(Rejection::Forbidden(AccessDenial::Claim));
     }
 

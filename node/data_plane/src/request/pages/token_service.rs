@@ -278,7 +278,7 @@ async fn issue(
     let token = service
         .records
         .keys
-        .issue_token(&content, service.records.chance(), wall);
+        .issue_token(&content, service.records.random_bits(), wall);
     let token = token.ok_or_else(|| {
         OAuthError::unavailable("this node has no token signing key yet; try again shortly")
     })?;

@@ -170,7 +170,7 @@ async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result
         && let Some(frame) = upload.frame().await
     {
         let Ok(frame) = frame else {
-            return Err(Rejection::of_upload(status).unwrap_or(Rejection::CallerGone));
+            return Err(Rejection::for_upload(status).unwrap_or(Rejection::CallerGone));
         };
         piece.extend_from_slice(&frame.into_data().unwrap_or_default());
         if !memory.grow_to(piece.capacity(), status.bytes() as usize) {

@@ -22,7 +22,7 @@ impl Rejection {
     pub(crate) fn status_with(&self, message: &str, request_id: &RequestId) -> GrpcStatus {
         // A processor that answers by itself chooses both the status and the message.
         if let Self::Processor(response) = self
-            && let Some(immediate) = ImmediateStatus::of(response)
+            && let Some(immediate) = ImmediateStatus::from_response(response)
         {
             let body = &response.body()[..response.body().len().min(MESSAGE_MAX)];
             return GrpcStatus::new(immediate.grpc, &String::from_utf8_lossy(body));
@@ -52,7 +52,7 @@ pub(crate) struct ImmediateStatus {
 }
 
 impl ImmediateStatus {
-    pub(crate) fn of(response: &RefusedResponse) -> Option<&Self> {
+    pub(crate) fn from_response(response: &RefusedResponse) -> Option<&Self> {
         response.extensions().get()
     }
 }

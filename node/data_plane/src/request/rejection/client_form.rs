@@ -21,7 +21,7 @@ pub(crate) struct ClientForm {
 
 /// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its
 /// text. `None` for a route that has no such clients. `id` is the JSON-RPC id of an MCP call.
-pub(crate) fn of(
+pub(crate) fn client_form(
     live: &LiveRoute,
     id: Option<&Value>,
     title: &str,

@@ -113,19 +113,19 @@ impl CredentialRefusal {
 
 impl Rejection {
     #[cold]
-    pub(crate) fn of_certificate(why: ChainRefusal) -> Self {
+    pub(crate) fn for_certificate(why: ChainRefusal) -> Self {
         let why = match why {
             ChainRefusal::Revoked => CertificateRefusal::Revoked,
             ChainRefusal::Expired => CertificateRefusal::Expired,
             ChainRefusal::Untrusted => CertificateRefusal::Untrusted,
         };
 
-        Self::of_open_connection(CredentialRefusal::Certificate(why))
+        Self::for_open_connection(CredentialRefusal::Certificate(why))
     }
 
     /// Refuses a request whose credentials have ended while its body was being sent.
     #[cold]
-    pub(crate) fn of_ended_access() -> Self {
+    pub(crate) fn from_ended_access() -> Self {
         Self::Unidentified(AuthenticationRejection {
             why: Some(CredentialRefusal::Ended),
             challenges: vec![HeaderValue::from_static("Bearer realm=\"shoal\"")],
@@ -134,7 +134,7 @@ impl Rejection {
 
     /// Refuses a caller whose credentials were accepted when its connection began.
     #[cold]
-    pub(crate) fn of_open_connection(why: CredentialRefusal) -> Self {
+    pub(crate) fn for_open_connection(why: CredentialRefusal) -> Self {
         let challenges = vec![HeaderValue::from_static("Certificate realm=\"shoal\"")];
         Self::Unidentified(AuthenticationRejection {
             why: Some(why),

@@ -11,7 +11,7 @@ use protocol::{
 impl Rejection {
     /// Converts the error from checking a request head into a rejection. `headers` are those of the
     /// request.
-    pub(crate) fn of_head(error: RequestHeadError, headers: &HeaderMap) -> Self {
+    pub(crate) fn for_head(error: RequestHeadError, headers: &HeaderMap) -> Self {
         if error == RequestHeadError::Underscore
             && let Some(name) = head_checks::first_underscored(headers)
         {

@@ -213,7 +213,7 @@ pub(crate) async fn forward(
 
         // If the caller's upload has failed, that is the cause, and no retry can help.
         if let Some(upload) = &context.attempts.upload
-            && let Some(rejection) = Rejection::of_upload(upload)
+            && let Some(rejection) = Rejection::for_upload(upload)
         {
             return Err(rejection);
         }

@@ -43,7 +43,7 @@ impl<'a> LaterSpan<'a> {
         let world = &environment.world;
         // Headers without a trace give no span, so the id for a new trace is never used.
         let unused_trace_id = [0, 0];
-        let own = Trace::of(headers, world.random_u64(), unused_trace_id);
+        let own = Trace::from_headers(headers, world.random_u64(), unused_trace_id);
         let parent = Trace {
             span_id: own.parent_id?,
             ..own
@@ -97,6 +97,6 @@ impl Drop for LaterSpan<'_> {
         self.environment
             .telemetry
             .spans
-            .add(&encoded, 1, self.parent.chance() as usize);
+            .add(&encoded, 1, self.parent.sampling_bits() as usize);
     }
 }

@@ -175,7 +175,7 @@ impl Relay<BoxStream, BoxStream> {
     }
 
     fn socket(&mut self, side: Side) -> Option<TunnelSocket<'_>> {
-        TunnelSocket::of(transport(self.side(side).0))
+        TunnelSocket::from_stream(transport(self.side(side).0))
     }
 
     /// Tells both sides that nothing more comes, by a TLS alert where there is TLS. Does not wait
@@ -214,7 +214,7 @@ impl Relay<BoxStream, BoxStream> {
         [Side::Caller, Side::Endpoint].into_iter().find_map(|side| {
             let (stream, direction) = self.side(side);
             if direction.stage != Stage::Reading && direction.broken.is_none() {
-                let error = TunnelSocket::of(transport(stream))?.take_error();
+                let error = TunnelSocket::from_stream(transport(stream))?.take_error();
                 direction.broken = error.map(|error| error.kind());
             }
 

@@ -48,7 +48,7 @@ impl TunnelCaller {
 
         if let Some(route) = &self.route {
             self.connection.environment.telemetry.usage.record_bytes(
-                self.identity.as_deref().map(UsingClient::of),
+                self.identity.as_deref().map(UsingClient::from_identity),
                 route,
                 total.0 - before.0,
                 total.1 - before.1,

@@ -116,7 +116,7 @@ impl Attempts {
         // SOAP sends every fault with 500, so any caller can provoke it. It counts as a bad request.
         let is_fault = status.as_u16() == 500
             && self.expects_xml
-            && ContentHead::of(headers).format == Some(BodyFormat::Xml);
+            && ContentHead::from_headers(headers).format == Some(BodyFormat::Xml);
         let counts_as = if is_fault { 400 } else { status.as_u16() };
         self.record_head(status, counts_as, now);
     }

@@ -281,7 +281,7 @@ impl RequestContext {
             }
 
             self.report.error_code = Some(error.code());
-            self.report.set_hint(hints::of_response_error(
+            self.report.set_hint(hints::for_response_error(
                 error,
                 self.report.route_config(),
                 &self.connection.settings.listener,
@@ -298,7 +298,7 @@ impl RequestContext {
     pub(crate) fn note_early_end(&mut self, lacks_declared_bytes: bool) {
         if let Some(cut) = self.connection.response_cut() {
             self.report.error_code = Some(cut.code());
-            self.report.set_hint(hints::of_cut(
+            self.report.set_hint(hints::for_cut(
                 cut,
                 self.report.route_config(),
                 &self.connection.settings.listener,
@@ -399,7 +399,7 @@ pub(crate) fn added_headers<'a>(
         loop_mark: report
             .route
             .as_ref()
-            .map(|live| live.loop_marks.of(&connection.settings.listener.name)),
+            .map(|live| live.loop_marks.get(&connection.settings.listener.name)),
     }
 }
 

@@ -73,13 +73,13 @@ impl ListenerPath {
     /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves
     /// it.
     #[inline]
-    pub(crate) fn of(
+    pub(crate) fn new(
         request: &CheckedRequest<'_>,
         listener: &ListenerConfig,
         tokens: &TokensConfig,
     ) -> Option<Self> {
         let path = &*request.path.text;
-        if let Some(page) = TokenPath::of(path, listener, tokens) {
+        if let Some(page) = TokenPath::new(path, listener, tokens) {
             return Some(Self::Token(page));
         }
 
@@ -146,7 +146,11 @@ pub enum TokenPath {
 
 impl TokenPath {
     /// Returns the token service's page at this path, such as `/auth`, if the listener serves it.
-    pub(crate) fn of(path: &str, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
+    pub(crate) fn new(
+        path: &str,
+        listener: &ListenerConfig,
+        tokens: &TokensConfig,
+    ) -> Option<Self> {
         if !listener.serve_auth && !listener.serve_jwks {
             return None;
         }

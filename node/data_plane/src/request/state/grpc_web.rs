@@ -32,7 +32,7 @@ pub(crate) enum WebForm {
 impl WebForm {
     /// Reads the gRPC-Web encoding from `Content-Type`. `None` if the request is not a gRPC-Web
     /// call.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let suffix = headers
             .get(header::CONTENT_TYPE)?
             .as_bytes()
@@ -136,7 +136,7 @@ mod tests {
         ] {
             let headers =
                 HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(text))]);
-            assert_eq!(WebForm::of(&headers), expected, "{text}");
+            assert_eq!(WebForm::from_headers(&headers), expected, "{text}");
         }
     }
 

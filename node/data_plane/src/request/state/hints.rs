@@ -23,7 +23,7 @@ use telemetry::hints::Hint;
 /// limit or default has caused it, and for rejections by access rules, which have log notes of
 /// their own.
 #[cold]
-pub fn of_rejection(
+pub fn from_rejection(
     why: &Rejection,
     route: Option<&Route>,
     listener: &ListenerConfig,
@@ -31,15 +31,15 @@ pub fn of_rejection(
     let bounds = route.map_or(&listener.bounds, |route| route.bounds_at(listener));
 
     Some(match why {
-        Rejection::Path(why) => of_path(why, route)?,
-        Rejection::BodyTooLarge => of_large_body(route?)?,
-        Rejection::Body(fault) if **fault == BodyFault::TooLarge => of_large_whole_body(route?)?,
-        Rejection::UriTooLong => of_long_uri(listener),
-        Rejection::HeadTooLarge => of_large_head(bounds, listener),
-        Rejection::HeadTooSlow => of_slow_head(bounds, listener),
-        Rejection::BodyTooSlow => of_slow_body(bounds, route, listener),
-        Rejection::Underscore(name) => of_refused_underscore(name, listener),
-        Rejection::UpgradeNotAllowed => of_refused_upgrade(route?),
+        Rejection::Path(why) => from_path(why, route)?,
+        Rejection::BodyTooLarge => for_large_body(route?)?,
+        Rejection::Body(fault) if **fault == BodyFault::TooLarge => for_large_whole_body(route?)?,
+        Rejection::UriTooLong => for_long_uri(listener),
+        Rejection::HeadTooLarge => for_large_head(bounds, listener),
+        Rejection::HeadTooSlow => for_slow_head(bounds, listener),
+        Rejection::BodyTooSlow => for_slow_body(bounds, route, listener),
+        Rejection::Underscore(name) => for_refused_underscore(name, listener),
+        Rejection::UpgradeNotAllowed => for_refused_upgrade(route?),
         Rejection::NetworkDenied => Hint::new(
             "allow",
             "the caller's IP address is blocked by `allow` or `deny`; if shoal is behind a proxy, \
@@ -53,7 +53,7 @@ pub fn of_rejection(
             ),
             route,
         ),
-        Rejection::DeadlinePassed => of_total_deadline(route?)?,
+        Rejection::DeadlinePassed => for_total_deadline(route?)?,
         Rejection::ConnectionsBusy => Hint::new(
             "max_connections",
             "all connections to the endpoint are in use; increase the service's \
@@ -68,12 +68,12 @@ pub fn of_rejection(
             "too many requests are waiting for a connection; increase the service's \
              `pool.max_connections`",
         ),
-        Rejection::ResponseHeadTooLarge => of_large_response_head(),
+        Rejection::ResponseHeadTooLarge => for_large_response_head(),
         _ => return None,
     })
 }
 
-fn of_long_uri(listener: &ListenerConfig) -> Hint {
+fn for_long_uri(listener: &ListenerConfig) -> Hint {
     let fact = format!("the URL is longer than {}", listener.bounds.uri_size);
     let advice = format!(
         "{}: increase `bounds.uri_size` in [listen.{}]",
@@ -83,7 +83,7 @@ fn of_long_uri(listener: &ListenerConfig) -> Hint {
     Hint::new("uri_size", fact).with_risky_advice(&advice)
 }
 
-fn of_large_head(bounds: &ListenerBounds, listener: &ListenerConfig) -> Hint {
+fn for_large_head(bounds: &ListenerBounds, listener: &ListenerConfig) -> Hint {
     let fact = format!(
         "the request has more than {} headers, or its headers exceed {}",
         bounds.head_count, listener.bounds.head_size
@@ -110,7 +110,7 @@ fn transparent_limit(
     }
 }
 
-fn of_slow_head(bounds: &ListenerBounds, listener: &ListenerConfig) -> Hint {
+fn for_slow_head(bounds: &ListenerBounds, listener: &ListenerConfig) -> Hint {
     let text = format!(
         "reading the request headers timed out after {}; increase `bounds.head_timeout` in \
          [listen.{}]",
@@ -120,7 +120,11 @@ fn of_slow_head(bounds: &ListenerBounds, listener: &ListenerConfig) -> Hint {
     Hint::new("head_timeout", text)
 }
 
-fn of_slow_body(bounds: &ListenerBounds, route: Option<&Route>, listener: &ListenerConfig) -> Hint {
+fn for_slow_body(
+    bounds: &ListenerBounds,
+    route: Option<&Route>,
+    listener: &ListenerConfig,
+) -> Hint {
     let text = format!(
         "the request body stalled for {} or arrived slower than {} per second; increase \
          `bounds.body_idle` or decrease `bounds.body_rate_min` in [listen.{}]",
@@ -131,7 +135,7 @@ fn of_slow_body(bounds: &ListenerBounds, route: Option<&Route>, listener: &Liste
     or_transparent(Hint::new("body_idle", text), route)
 }
 
-fn of_refused_underscore(name: &HeaderName, listener: &ListenerConfig) -> Hint {
+fn for_refused_underscore(name: &HeaderName, listener: &ListenerConfig) -> Hint {
     let fact = format!(
         "header name `{}` contains an underscore",
         truncated(name.as_str())
@@ -143,7 +147,7 @@ fn of_refused_underscore(name: &HeaderName, listener: &ListenerConfig) -> Hint {
     Hint::new("underscores_refused", fact).with_risky_advice(&advice)
 }
 
-fn of_refused_upgrade(route: &Route) -> Hint {
+fn for_refused_upgrade(route: &Route) -> Hint {
     if !route.websocket {
         Hint::new("websocket", "the route does not allow WebSocket upgrades")
             .with_risky_advice(": set `websocket = true` on the route")
@@ -162,7 +166,7 @@ fn of_refused_upgrade(route: &Route) -> Hint {
     }
 }
 
-fn of_large_response_head() -> Hint {
+fn for_large_response_head() -> Hint {
     let text = format!(
         "the endpoint's response headers exceed shoal's fixed limits of {} and \
          {RESPONSE_FIELDS_MAX} headers",
@@ -173,9 +177,9 @@ fn of_large_response_head() -> Hint {
 
 /// Returns the hint for a body that was too large to be read into memory. It names the smaller of
 /// the two limits that apply.
-fn of_large_whole_body(route: &Route) -> Option<Hint> {
+fn for_large_whole_body(route: &Route) -> Option<Hint> {
     if route.max_body.is_some_and(|max| max.0 <= WHOLE_BODY_MAX) {
-        return of_large_body(route);
+        return for_large_body(route);
     }
 
     let text = format!(
@@ -186,7 +190,7 @@ fn of_large_whole_body(route: &Route) -> Option<Hint> {
     Some(Hint::new("whole_body", text))
 }
 
-fn of_large_body(route: &Route) -> Option<Hint> {
+fn for_large_body(route: &Route) -> Option<Hint> {
     let text = format!(
         "the request body exceeds {}; increase the route's `max_body`",
         route.max_body?
@@ -200,7 +204,7 @@ fn of_large_body(route: &Route) -> Option<Hint> {
 
 /// Returns the troubleshooting hint to raise `deadlines.total` after a request has timed out. The
 /// cause may also have been the deadline of a gRPC call.
-fn of_total_deadline(route: &Route) -> Option<Hint> {
+fn for_total_deadline(route: &Route) -> Option<Hint> {
     let total = route
         .services()
         .iter()
@@ -215,21 +219,21 @@ fn of_total_deadline(route: &Route) -> Option<Hint> {
     ))
 }
 
-fn of_path(why: &PathRefusal, route: Option<&Route>) -> Option<Hint> {
+fn from_path(why: &PathRefusal, route: Option<&Route>) -> Option<Hint> {
     Some(match why {
-        PathRefusal::EncodedSlash => of_path_setting("encoded_slash", "an encoded slash", route),
-        PathRefusal::Semicolon => of_path_setting("semicolon", "a semicolon", route),
+        PathRefusal::EncodedSlash => for_path_setting("encoded_slash", "an encoded slash", route),
+        PathRefusal::Semicolon => for_path_setting("semicolon", "a semicolon", route),
         PathRefusal::DoubleEscape => {
-            of_path_setting("double_escape", "a double-encoded character", route)
+            for_path_setting("double_escape", "a double-encoded character", route)
         }
         PathRefusal::Target(
             error @ (TargetError::Control | TargetError::Backslash | TargetError::DoubleEncoding),
-        ) => Hint::of_single_request(
+        ) => Hint::for_single_request(
             "path",
             &format!("{error}; such paths are only accepted on routes with `transparent = true`"),
         ),
         PathRefusal::Target(error @ (TargetError::AboveRoot | TargetError::HiddenDots)) => {
-            Hint::of_single_request(
+            Hint::for_single_request(
                 "path",
                 &format!("{error}; this usually indicates a path traversal attempt"),
             )
@@ -261,7 +265,7 @@ fn of_path(why: &PathRefusal, route: Option<&Route>) -> Option<Hint> {
 }
 
 /// Returns the hint to set the route's `key` to `keep`, for a path that contains `refused_part`.
-fn of_path_setting(key: &'static str, refused_part: &str, route: Option<&Route>) -> Hint {
+fn for_path_setting(key: &'static str, refused_part: &str, route: Option<&Route>) -> Hint {
     let hint = Hint::new(key, format!("the path contains {refused_part}"))
         .with_risky_advice(&format!(": set `{key} = \"keep\"` on the route"));
     if route.is_some_and(Route::has_path_judged) {
@@ -273,14 +277,14 @@ fn of_path_setting(key: &'static str, refused_part: &str, route: Option<&Route>)
     }
 }
 
-pub(super) fn of_response_error(
+pub(super) fn for_response_error(
     error: &ResponseError,
     route: Option<&Route>,
     listener: &ListenerConfig,
 ) -> Option<Hint> {
     match error {
         ResponseError::Broken(_) | ResponseError::AccessEnded => None,
-        ResponseError::Deadline => of_total_deadline(route?),
+        ResponseError::Deadline => for_total_deadline(route?),
         ResponseError::Idle => Some(or_transparent(
             Hint::new(
                 "idle",
@@ -289,11 +293,11 @@ pub(super) fn of_response_error(
             ),
             route,
         )),
-        ResponseError::CallerStalled => of_cut(ResponseCut::Stalled, route, listener),
+        ResponseError::CallerStalled => for_cut(ResponseCut::Stalled, route, listener),
     }
 }
 
-pub(super) fn of_cut(
+pub(super) fn for_cut(
     cut: ResponseCut,
     route: Option<&Route>,
     listener: &ListenerConfig,
@@ -318,7 +322,7 @@ pub(super) fn of_cut(
 
 /// Returns a hint if a request is a gRPC call that its endpoint would get over HTTP/1.1. It goes by
 /// the configuration alone, so the request need not be sent.
-pub fn of_call(headers: &HeaderMap, endpoint: &ConnectTarget) -> Option<Hint> {
+pub fn for_call(headers: &HeaderMap, endpoint: &ConnectTarget) -> Option<Hint> {
     let is_http1 = endpoint.protocol == EndpointProtocol::H1
         || (endpoint.protocol == EndpointProtocol::Auto && !endpoint.tls);
     if !is_http1 || !has_grpc_content(headers) {
@@ -326,10 +330,10 @@ pub fn of_call(headers: &HeaderMap, endpoint: &ConnectTarget) -> Option<Hint> {
     }
 
     let is_tls = endpoint.tls;
-    Some(of_endpoint_fault(EndpointFault::CallOverHttp1 { is_tls }))
+    Some(for_endpoint_fault(EndpointFault::CallOverHttp1 { is_tls }))
 }
 
-pub(super) fn of_endpoint_fault(fault: EndpointFault) -> Hint {
+pub(super) fn for_endpoint_fault(fault: EndpointFault) -> Hint {
     match fault {
         EndpointFault::CallOverHttp1 { is_tls: false } => Hint::new(
             "h2c",
@@ -355,7 +359,7 @@ pub(super) fn of_endpoint_fault(fault: EndpointFault) -> Hint {
 
 /// Returns the hint for a header that was dropped for its name: for an underscore, or because it
 /// `imitates_other`, that is, resembles a header that shoal relies on.
-pub(crate) fn of_dropped_header(name: &HeaderName, imitates_other: bool, route: &Route) -> Hint {
+pub(crate) fn for_dropped_header(name: &HeaderName, imitates_other: bool, route: &Route) -> Hint {
     let dropped = format!("header `{}` was dropped", truncated(name.as_str()));
     if imitates_other {
         let other = head_checks::hyphened(name);
@@ -376,7 +380,7 @@ pub(crate) fn of_dropped_header(name: &HeaderName, imitates_other: bool, route: 
     or_transparent(Hint::new("underscores", text), Some(route))
 }
 
-pub(super) fn of_untrusted_proxy(peer: IpAddr) -> Hint {
+pub(super) fn for_untrusted_proxy(peer: IpAddr) -> Hint {
     let text = format!(
         "ignored forwarding headers from untrusted address {peer}; if this is your load balancer, \
          add it to `[node] trusted_proxies`"
@@ -384,7 +388,7 @@ pub(super) fn of_untrusted_proxy(peer: IpAddr) -> Hint {
     Hint::new("untrusted_proxy", text)
 }
 
-pub(crate) fn of_dropped_upgrade() -> Hint {
+pub(crate) fn for_dropped_upgrade() -> Hint {
     Hint::new(
         "upgrade",
         "header `upgrade` was dropped; non-WebSocket upgrades are only forwarded on routes with \

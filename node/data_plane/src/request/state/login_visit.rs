@@ -65,7 +65,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    pub(crate) fn of(checked: &CheckedRequest<'_>) -> Self {
+    pub(crate) fn from_head(checked: &CheckedRequest<'_>) -> Self {
         let is_https = checked.origin.scheme == Scheme::Https;
         let named = checked
             .origin

@@ -50,7 +50,7 @@ impl PendingPurge {
     ) {
         // Tags are scoped by configuration document. These are the documents whose responses the
         // route may purge.
-        let documents = snapshot.purge_scopes.of(self.route.place.document());
+        let documents = snapshot.purge_scopes.get(self.route.place.document());
         let mut purged: Vec<Tag> = self
             .named
             .iter()

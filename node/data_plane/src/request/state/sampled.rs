@@ -28,7 +28,7 @@ impl Sampled {
 
         let copy = BodyCopy::new(shape::SIZE_MAX, &environment.copies.memory, move |body| {
             if let Ok(body) = body
-                && let Some(shape) = shape::of(body, &head, request.chance)
+                && let Some(shape) = shape::body_shape(body, &head, request.random_bits)
             {
                 telemetry.request_sample.add_shape(&request, shape);
             }

@@ -28,7 +28,7 @@ pub(crate) struct Methods<'a> {
 }
 
 impl<'a> Methods<'a> {
-    pub(crate) fn of(route: Option<&'a Route>, parts: &'a Parts) -> Self {
+    pub(crate) fn new(route: Option<&'a Route>, parts: &'a Parts) -> Self {
         Self {
             sent: &parts.method,
             served: route.map_or(&parts.method, |route| {
@@ -170,7 +170,7 @@ pub(crate) struct FieldNames(Vec<Option<GrpcCall>>);
 impl FieldNames {
     /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the
     /// route translates to gRPC.
-    pub(crate) fn of(
+    pub(crate) fn new(
         live: &LiveRoute,
         checked: &CheckedRequest<'_>,
         method: &Method,

@@ -34,7 +34,7 @@ struct Proof<'a> {
 
 impl<'a> Caller<'a> {
     /// Returns the caller of a request that was admitted to a route. `None` if it is anonymous.
-    pub(crate) fn of(
+    pub(crate) fn new(
         admitted: &'a AdmittedRequest<'_>,
         accepted: &'a [AcceptedCaller],
     ) -> Option<Self> {
@@ -57,7 +57,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Returns the caller of one of shoal's own pages, whose credential these providers accept.
-    pub(crate) fn of_page(
+    pub(crate) fn for_page(
         identity: &'a Identity,
         providers: impl Iterator<Item = &'a AuthProvider>,
     ) -> Self {

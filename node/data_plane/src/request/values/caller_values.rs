@@ -277,5 +277,5 @@ fn is_one_segment(capture: &str, route: &Route) -> bool {
 fn may_climb(segments: &str) -> bool {
     let path = format!("/{segments}");
     !request_target::is_plain(&path)
-        && PathReadings::of(&path).is_none_or(|readings| readings.leaves_root)
+        && PathReadings::from_path(&path).is_none_or(|readings| readings.leaves_root)
 }

@@ -63,7 +63,7 @@ impl KeyInputs<'_> {
             }
             KeyPart::Header(name) => {
                 let value = which
-                    .of(self.headers.get_all(name).iter())
+                    .choose(self.headers.get_all(name).iter())
                     .map(HeaderValue::as_bytes);
                 if *name == header::AUTHORIZATION {
                     value.map(credentials)
@@ -72,7 +72,9 @@ impl KeyInputs<'_> {
                 }
             }
             KeyPart::Cookie(name) => {
-                let value = which.of(cookies(self.headers, name)).map(decoded_cookie);
+                let value = which
+                    .choose(cookies(self.headers, name))
+                    .map(decoded_cookie);
                 let Some(value) = value.filter(|value| !value.is_empty()) else {
                     return false;
                 };
@@ -113,11 +115,11 @@ impl KeyInputs<'_> {
     pub(crate) fn split_number(
         &self,
         sticky: Option<&KeyPart>,
-        chance: impl FnOnce() -> u64,
+        random_bits: impl FnOnce() -> u64,
     ) -> u64 {
         sticky
             .and_then(|part| self.hash_part(part))
-            .unwrap_or_else(chance)
+            .unwrap_or_else(random_bits)
     }
 
     /// The key that a limit counts the request by, as operators are shown it. Secret values are
@@ -310,7 +312,7 @@ enum ValueChoice {
 }
 
 impl ValueChoice {
-    fn of<T>(self, mut values: impl Iterator<Item = T>) -> Option<T> {
+    fn choose<T>(self, mut values: impl Iterator<Item = T>) -> Option<T> {
         match self {
             Self::Only => only_value(values),
             Self::Nth(nth) => values.nth(nth),

@@ -125,7 +125,7 @@ fn read_parameter(
         named.0 += 2;
     }
 
-    let Some(fields) = FieldNames::of(live, checked, &parts.method) else {
+    let Some(fields) = FieldNames::new(live, checked, &parts.method) else {
         return named;
     };
 

@@ -66,7 +66,7 @@ impl RefusalBudget {
 
     pub(super) fn has_room(&mut self, from: IpAddr, now: Instant) -> bool {
         let has_shared_room = self.shared.has_room(SHARED, now);
-        match self.budgets_of(Network::of(from), now) {
+        match self.budgets_of(Network::from_address(from), now) {
             Some(own) => {
                 own.all.has_room(OF_NETWORK, now)
                     && (own.reserve.has_room(RESERVE, now) || has_shared_room)
@@ -81,7 +81,7 @@ impl RefusalBudget {
             return None;
         }
 
-        let network = Network::of(from);
+        let network = Network::from_address(from);
         let mut is_shared = true;
         if let Some(own) = self.networks.get_mut(&network) {
             own.all.take(OF_NETWORK, now);
@@ -148,7 +148,7 @@ impl Budget {
 }
 
 impl Network {
-    fn of(address: IpAddr) -> Self {
+    fn from_address(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
             IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
             IpAddr::V6(address) => address.to_bits() & (u128::MAX << 80),

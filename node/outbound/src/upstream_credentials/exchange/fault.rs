@@ -2,7 +2,7 @@
 //! operators.
 
 use crate::{
-    client_proof::{PostError, ShownProof},
+    client_proof::{PostError, PresentedProof},
     http_client::{HttpClientError, HttpResponse},
 };
 use actors::credentials::identity::Credential;
@@ -71,7 +71,7 @@ impl ExchangeFailure {
         }
     }
 
-    pub(super) fn of_response(response: &HttpResponse, proof: &ShownProof) -> Self {
+    pub(super) fn for_response(response: &HttpResponse, proof: &PresentedProof) -> Self {
         let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let mut what = proof.describe_failure(response.status, &members);
         let description = members["error_description"].as_str().unwrap_or_default();

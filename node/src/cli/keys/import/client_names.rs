@@ -39,13 +39,13 @@ pub(super) struct KnownClient {
 }
 
 impl SourceName {
-    pub(super) fn of(name: &str) -> Self {
+    pub(super) fn from_name(name: &str) -> Self {
         Self::hashing(name, name.as_bytes())
     }
 
     /// Names a Kong consumer that has only a `custom_id`, which may equal the `username` of another
     /// consumer.
-    pub(super) fn of_custom_id(id: &str) -> Self {
+    pub(super) fn from_custom_id(id: &str) -> Self {
         // No text has this byte.
         Self::hashing(id, &[&[0xff], id.as_bytes()].concat())
     }
@@ -168,7 +168,7 @@ fn owner<'a>(
     let made_for = known
         .source_name
         .as_deref()
-        .filter(|name| *name != client && SourceName::of(name).preferred() == client);
+        .filter(|name| *name != client && SourceName::from_name(name).preferred() == client);
 
     match known.state {
         // On a command line, such a name would be taken for an option.

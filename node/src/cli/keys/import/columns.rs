@@ -38,7 +38,7 @@ impl Column {
 
     /// The manual has the same names.
     #[rustfmt::skip]
-    fn of(plain: &str) -> Option<Self> {
+    fn from_name(plain: &str) -> Option<Self> {
         Some(match plain {
             "key" | "apikey" => Self::Key,
             "sha256" | "keysha256" | "sha256key" | "keyhash" => Self::Sha256,
@@ -74,7 +74,7 @@ impl NamedColumn {
         let (field, name) = text.split_once('=').ok_or(expected)?;
         let column = match field {
             "ignore" => Some(Column::Ignored),
-            _ => Column::of(&plain(field)).filter(|column| *column != Column::Ignored),
+            _ => Column::from_name(&plain(field)).filter(|column| *column != Column::Ignored),
         };
 
         Ok(Self {
@@ -85,15 +85,17 @@ impl NamedColumn {
 }
 
 impl Columns<'_> {
-    pub(super) fn of(self, name: &str) -> Option<Column> {
+    pub(super) fn get(self, name: &str) -> Option<Column> {
         let name = plain(name);
         let named = self.0.iter().find(|named| named.name == name);
-        named.map(|it| it.column).or_else(|| Column::of(&name))
+        named
+            .map(|it| it.column)
+            .or_else(|| Column::from_name(&name))
     }
 
     /// Whether these are the names of a key and of its client.
     pub(super) fn are_complete<'n>(self, names: impl Iterator<Item = &'n str>) -> bool {
-        let columns: Vec<_> = names.filter_map(|name| self.of(name)).collect();
+        let columns: Vec<_> = names.filter_map(|name| self.get(name)).collect();
         columns.contains(&Column::Client)
             && (columns.contains(&Column::Key) || columns.contains(&Column::Sha256))
     }
@@ -103,7 +105,7 @@ impl Columns<'_> {
         let listed = |names: &[&str]| format!("`{}`", names.join("`, `"));
         if !self.are_complete(names.iter().copied()) {
             // Otherwise the names may be keys.
-            let has_known = names.iter().any(|name| self.of(name).is_some());
+            let has_known = names.iter().any(|name| self.get(name).is_some());
             let found = has_known.then(|| format!(", but the file has {}", listed(names)));
             return Err(format!(
                 "expected the columns `client` and either `key` or `sha256`{}; say which ones \
@@ -123,7 +125,7 @@ impl Columns<'_> {
         }
 
         let mut unknown = names.to_vec();
-        unknown.retain(|name| !name.is_empty() && self.of(name).is_none());
+        unknown.retain(|name| !name.is_empty() && self.get(name).is_none());
         let Some(first) = unknown.first() else {
             return Ok(());
         };

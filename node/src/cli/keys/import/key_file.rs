@@ -243,7 +243,7 @@ fn cells<'a>(
 ) -> Result<Vec<Cell<'a>>, RowProblem> {
     let read = members
         .iter()
-        .filter_map(|(name, value)| Some((known.of(name)?, name, value)))
+        .filter_map(|(name, value)| Some((known.get(name)?, name, value)))
         .filter(|(column, ..)| *column != Column::Ignored);
     let cell = |(column, name, value): (Column, &'a String, &Value)| {
         let text = match value {

@@ -176,7 +176,7 @@ impl<'a> Export<'a> {
             let place = format!("key {}", at + 1);
             let owner = owner.or_else(|| self.consumers.find(&key["consumer"]));
             let Some((owner, name)) =
-                owner.and_then(|owner| Some((owner, ConsumerName::of(owner)?)))
+                owner.and_then(|owner| Some((owner, ConsumerName::from_consumer(owner)?)))
             else {
                 let why = "consumer not found in the file".into();
                 file.problems.push(RowProblem {
@@ -204,7 +204,7 @@ impl<'a> Export<'a> {
                 restrictions,
             } = owners.entry(std::ptr::from_ref(owner)).or_insert_with(|| {
                 let groups = self.groups_of(owner);
-                let restrictions = access.as_ref().map(|access| access.of(name, &groups));
+                let restrictions = access.as_ref().map(|access| access.get(name, &groups));
                 KeyOwner::new(
                     owner,
                     name,
@@ -288,8 +288,8 @@ impl<'a> KeyOwner<'a> {
         warnings: &mut BTreeSet<String>,
     ) -> Self {
         let name = match name {
-            ConsumerName::Username(name) => SourceName::of(name),
-            ConsumerName::CustomId(id) => SourceName::of_custom_id(id),
+            ConsumerName::Username(name) => SourceName::from_name(name),
+            ConsumerName::CustomId(id) => SourceName::from_custom_id(id),
         };
 
         let mut reference = consumer["custom_id"].as_str().map(str::trim);
@@ -363,7 +363,7 @@ impl<'a> Consumers<'a> {
 impl<'a> ConsumerName<'a> {
     /// Returns a consumer's `username`, or else its `custom_id`. Kong requires at least one of
     /// them.
-    fn of(consumer: &'a Value) -> Option<Self> {
+    fn from_consumer(consumer: &'a Value) -> Option<Self> {
         let text = |name: &str| consumer[name].as_str().filter(|text| !text.is_empty());
         text("username")
             .map(Self::Username)

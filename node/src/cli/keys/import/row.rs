@@ -238,7 +238,7 @@ impl KeyRow {
                 .filter_map(|cell| Some((cell.state()?, cell.name)))
         };
 
-        let name = SourceName::of(&client.text);
+        let name = SourceName::from_name(&client.text);
         Ok(Self {
             sha256,
             length,

@@ -21,7 +21,7 @@ type NumberedRow = (u64, Vec<String>);
 /// missing if it has no columns for keys and clients.
 pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
     // Such a row is no row of data, so an error may quote it.
-    let is_key = |name: &String| matches!(known.of(name), Some(Column::Key | Column::Sha256));
+    let is_key = |name: &String| matches!(known.get(name), Some(Column::Key | Column::Sha256));
     let names_key = |row: &[String]| row.iter().any(is_key);
 
     let (separator, (header, names)) = find_header(text, known)
@@ -32,7 +32,7 @@ pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
         )?;
     known.check(&Vec::from_iter(names.iter().map(String::as_str)))?;
 
-    let column_of = |name: &String| known.of(name).filter(|it| *it != Column::Ignored);
+    let column_of = |name: &String| known.get(name).filter(|it| *it != Column::Ignored);
     let columns: Vec<Option<Column>> = names.iter().map(column_of).collect();
     let mut file = KeyFile::default();
     for (at, name) in names.iter().enumerate() {
@@ -53,7 +53,7 @@ pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
         .filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty()))
     {
         let has_name_for_key = columns.iter().zip(&row).any(|(column, text)| {
-            matches!(column, Some(Column::Key | Column::Sha256)) && known.of(text).is_some()
+            matches!(column, Some(Column::Key | Column::Sha256)) && known.get(text).is_some()
         });
         if has_name_for_key && is_header(&row, known) {
             // Exports that were joined repeat the names of their columns.
@@ -82,7 +82,7 @@ pub(super) fn read(text: &str, known: Columns<'_>) -> Result<KeyFile, String> {
         }
 
         let mut fields = names.iter().zip(&row);
-        if fields.any(|(name, field)| known.of(name).is_none() && !field.is_empty()) {
+        if fields.any(|(name, field)| known.get(name).is_none() && !field.is_empty()) {
             file.problems.push(RowProblem {
                 place: format!("row {number}"),
                 column: None,

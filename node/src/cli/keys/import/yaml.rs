@@ -131,7 +131,7 @@ impl<'de> Visitor<'de> for YamlVisitor {
 fn is_text(name: &str) -> bool {
     matches!(name, "id" | "name" | "group")
         || matches!(
-            Columns::default().of(name),
+            Columns::default().get(name),
             Some(Column::Key | Column::Sha256 | Column::Client | Column::ClientRef | Column::Plan)
         )
 }

@@ -296,7 +296,7 @@ fn chosen_claims_are_logged() {
 fn a_full_line_has_every_field_in_its_order() {
     let parent =
         HeaderValue::from_static("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
-    let trace = Trace::of(
+    let trace = Trace::from_headers(
         &HeaderMap::from_iter([("traceparent".parse().expect("a name"), parent)]),
         7,
         [7, 7],
@@ -388,7 +388,7 @@ fn requests_are_sampled_at_the_configured_rates() {
     let policy = policy(&[], &[]);
     let first = 0;
     let last = u64::MAX;
-    for (status, chance, wanted) in [
+    for (status, random_bits, wanted) in [
         (200, first, true),
         (200, (1 << 62) - 1, true),
         (200, 1 << 62, false),
@@ -400,15 +400,18 @@ fn requests_are_sampled_at_the_configured_rates() {
             policy.wants(
                 StatusCode::from_u16(status).expect("a status"),
                 false,
-                chance
+                random_bits
             ),
             wanted,
-            "{status} {chance}"
+            "{status} {random_bits}"
         );
     }
 
     assert_eq!(
-        (SamplingRate::of(Ratio(0.0)), SamplingRate::of(Ratio(1.0))),
+        (
+            SamplingRate::from_ratio(Ratio(0.0)),
+            SamplingRate::from_ratio(Ratio(1.0))
+        ),
         (SamplingRate(0), SamplingRate(1 << 32))
     );
 }

@@ -182,7 +182,7 @@ impl Operator {
                 .await;
         }
 
-        let books = self
+        let counters = self
             .machines
             .ask(node, "viewer", Method::GET, "/v1/queues", Value::Null)
             .await
@@ -198,7 +198,7 @@ impl Operator {
                 .sum::<u64>()
         };
 
-        if lost(&books) > lost(&queues) {
+        if lost(&counters) > lost(&queues) {
             self.expect_problem(self.running()[0], &["queue_lost"])
                 .await;
         }
@@ -251,7 +251,7 @@ impl Operator {
         let has_documents = self.machines.plan.has_documents;
         let nodes = self.running();
         let kind = self.rng.below(3);
-        let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
+        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
         let lacking = if has_documents && kind == 0 && nodes.len() > 1 {
             vec![self.return_without_new_secret(team).await]
         } else {
@@ -286,7 +286,7 @@ impl Operator {
         }
 
         sleep(3 * PAUSE).await;
-        self.ledger.lock().end(trouble);
+        self.ledger.lock().end(error);
         for node in lacking {
             if !self.ledger.lock().is_ready[node] {
                 self.call_when_ready(node).await;

@@ -292,7 +292,7 @@ impl Operator {
             .expect("the slot has a route")
             .site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
 
-        let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
+        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
         let ledger = self.ledger.clone();
         let is_stored = self.rng.one_in(2);
 
@@ -354,7 +354,7 @@ impl Operator {
         }
 
         sleep(PAUSE / 4).await;
-        self.ledger.lock().end(trouble);
+        self.ledger.lock().end(error);
         sleep(PAUSE / 4).await;
 
         let ready = self.ledger.lock().ready_nodes();
@@ -424,7 +424,7 @@ impl Operator {
     pub(super) async fn rename(&mut self, team: usize) {
         let before = self.current(team);
         let node = self.some_node();
-        let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
+        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
         self.ledger.lock().is_away[team] = true;
         self.send_all((0..SLOTS.len()).map(|slot| Call {
             method: Method::POST,
@@ -471,6 +471,6 @@ impl Operator {
 
         sleep(PAUSE).await;
         self.ledger.lock().is_away[team] = false;
-        self.ledger.lock().end(trouble);
+        self.ledger.lock().end(error);
     }
 }

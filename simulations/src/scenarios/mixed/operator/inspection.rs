@@ -261,7 +261,7 @@ impl Operator {
                 .flatten();
 
             for report in reports {
-                let books = &report["books"];
+                let counters = &report["books"];
                 let count = |values: &[&Value]| {
                     values
                         .iter()
@@ -269,11 +269,11 @@ impl Operator {
                         .sum::<u64>()
                 };
 
-                let undelivered = count(&[&report["waiting"], &report["dead"], &books["lost"]]);
+                let undelivered = count(&[&report["waiting"], &report["dead"], &counters["lost"]]);
                 kept += undelivered;
-                if books.is_object()
-                    && books["taken"]
-                        != undelivered + count(&[&books["delivered"], &books["discarded"]])
+                if counters.is_object()
+                    && counters["taken"]
+                        != undelivered + count(&[&counters["delivered"], &counters["discarded"]])
                 {
                     self.ledger.lock().note(
                         Promise::AccountedFor,
@@ -282,7 +282,7 @@ impl Operator {
                     );
                 }
 
-                if count(&[&books["lost"]]) > 0
+                if count(&[&counters["lost"]]) > 0
                     && !self
                         .ledger
                         .lock()
@@ -364,7 +364,7 @@ fn agrees(verdict: &Value, call: &Call) -> bool {
     match (verdict["kind"].as_str(), verdict["status"].as_u64()) {
         _ if may_differ(answer.status.into()) || answer.status == PROCESSOR_REFUSES => true,
         (Some("files" | "awaits_identity"), _) => true,
-        (Some("forward"), _) => call.is_served() || answer.made.is_some(),
+        (Some("forward"), _) => call.is_served() || answer.created.is_some(),
         (_, Some(status)) => may_differ(status) || status == u64::from(answer.status),
         _ => false,
     }

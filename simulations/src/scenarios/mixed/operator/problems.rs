@@ -83,7 +83,7 @@ impl Operator {
     /// Lets the callers of a route succeed, and then fail for a cause that is drawn. Within a
     /// minute, the route has to have a problem.
     pub(super) async fn fail_a_route(&mut self) {
-        self.rng = SeededRng::of(self.ledger.lock().calls.len() as u64, "incident");
+        self.rng = SeededRng::named(self.ledger.lock().calls.len() as u64, "incident");
         let (team, slot) = (self.rng.below(TEAMS.len()), self.rng.below(SLOTS.len()));
         let status = *self
             .rng

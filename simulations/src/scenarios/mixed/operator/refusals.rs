@@ -103,7 +103,7 @@ impl Operator {
             );
         }
 
-        let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
+        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
         self.ledger.lock().offer(&next);
         let accepts = self.rng.one_in(3);
         let reply = self
@@ -158,7 +158,7 @@ impl Operator {
         }
 
         sleep(PAUSE / 4).await;
-        self.ledger.lock().end(trouble);
+        self.ledger.lock().end(error);
         for node in self.running() {
             if !send(self.ledger.clone(), call(node)).await.is_served() {
                 self.ledger.lock().note(

@@ -56,7 +56,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
         };
 
         if is_dropped && !is_same_request(first, call) && !ledger.calls.iter().any(is_stored) {
-            found.push(Finding::of(
+            found.push(Finding::new(
                 ledger,
                 call,
                 Promise::AccountedFor,
@@ -92,7 +92,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
             missing.len()
         );
 
-        let mut finding = Finding::of(
+        let mut finding = Finding::new(
             ledger,
             missing[0],
             Promise::AccountedFor,
@@ -179,7 +179,7 @@ pub(super) fn quotas(ledger: &Ledger) -> Vec<Finding> {
 
         let used_up = served.by_ref().filter(is_sure).nth(QUOTA - 1)?.ended?;
         let call = served.find(|call| call.sent > used_up + COUNTED_WITHIN)?;
-        let mut finding = Finding::of(
+        let mut finding = Finding::new(
             ledger,
             call,
             Promise::AccountedFor,

@@ -56,7 +56,7 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let made_for = call
         .answer
         .as_ref()?
-        .made
+        .created
         .and_then(|made| ledger.arrivals[made].header("x-case"));
 
     // A route that changes responses does not pass `Range` on.
@@ -95,7 +95,7 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let mut shown = body.clone();
     shown["padding"].take();
     let status = call.status()?;
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::OwnAnswer,
@@ -111,7 +111,7 @@ pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
     let call = *calls.first()?;
     if call.team != arrival.team {
         let evidence = format!("reaches the endpoint of {}", TEAMS[arrival.team]);
-        let mut finding = Finding::of(ledger, call, Promise::OwnAnswer, "other team", evidence);
+        let mut finding = Finding::new(ledger, call, Promise::OwnAnswer, "other team", evidence);
         finding
             .involved
             .extend(ledger.actions(call.sent, arrival.at));
@@ -132,7 +132,7 @@ pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
         "not sent"
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::OwnAnswer,
@@ -156,7 +156,7 @@ pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
         _ => (Promise::OwnAnswer, "copied unasked"),
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         calls.first()?,
         promise,
@@ -300,7 +300,7 @@ pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
         change.at
     );
 
-    let mut finding = Finding::of(ledger, call, Promise::Fresh, symptom, evidence);
+    let mut finding = Finding::new(ledger, call, Promise::Fresh, symptom, evidence);
     finding.involved.extend(
         writer
             .map(|writer| ledger.involved(writer))

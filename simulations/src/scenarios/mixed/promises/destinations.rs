@@ -41,7 +41,7 @@ pub(super) fn passes_over(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
         || arrival.header("x-shoal-copy").is_some();
     (arrival.role == Role::First && is_down(call.sent) && is_down(arrival.at) && !is_exempt).then(
         || {
-            Finding::of(
+            Finding::new(
                 ledger,
                 call,
                 Promise::Failover,
@@ -62,7 +62,7 @@ pub(super) fn reaches_replica(ledger: &Ledger, arrival: &Arrival) -> Option<Find
     let own = port(arrival.team, arrival.site, arrival.role);
     let call = *calls_of(ledger, arrival).first()?;
     (own != of_session).then(|| {
-        Finding::of(
+        Finding::new(
             ledger,
             call,
             Promise::Sessions,

@@ -27,7 +27,7 @@ pub(super) fn with_route<'l>(
         .map(|answer| (answer, route))
 }
 
-pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
+pub(super) fn for_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call)?;
     let is_of_store = answer.status == 200 && answer.body["version"].is_u64();
     let lacks_length = |made: usize| {
@@ -64,7 +64,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
                 "refused for a header that it has",
                 "is told that a header is missing",
             )
-        } else if matches!(answer.status, 402 | 429) && answer.made.is_some() {
+        } else if matches!(answer.status, 402 | 429) && answer.created.is_some() {
             (
                 Promise::Teams,
                 "no failover",
@@ -77,7 +77,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
                 "gets the id of a session without a mark",
             )
         } else if call.habits.contains(GRPC)
-            && answer.made.is_some()
+            && answer.created.is_some()
             && answer.status == 200
             && !answer.text.contains("grpc-status")
         {
@@ -89,7 +89,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         } else if route.has("buffer_uploads")
             && call.is_write()
             && !call.habits.contains(GRPC)
-            && answer.made.is_some_and(lacks_length)
+            && answer.created.is_some_and(lacks_length)
         {
             (
                 Promise::OwnAnswer,
@@ -100,7 +100,13 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
             return None;
         };
 
-    Some(Finding::of(ledger, call, promise, symptom, evidence.into()))
+    Some(Finding::new(
+        ledger,
+        call,
+        promise,
+        symptom,
+        evidence.into(),
+    ))
 }
 
 /// Whether a shared cache may store the response if it does not recognise the credential, such as a
@@ -111,12 +117,12 @@ fn may_be_shared(answer: &Answer) -> bool {
 
 /// Checks that a request without the load balancer's cookie gets one with an endpoint's response,
 /// and that a returned cookie is kept.
-pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding> {
+pub(super) fn for_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call)
         .filter(|(answer, route)| answer.status == 200 && route.has("service.cookie"))?;
     let is_fetched = !has_any(&route.features, CACHE)
         || answer.text.contains("fwd=") && !answer.text.contains("collapsed");
-    answer.made.filter(|made| {
+    answer.created.filter(|made| {
         route.has_at(ledger.arrivals[*made].role, "service.cookie")
             && is_fetched
             && !route.has("split")
@@ -143,7 +149,7 @@ pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding
         _ => return None,
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::OwnAnswer,
@@ -157,7 +163,7 @@ pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding
 
 /// Checks that a request which is repeated with the same id at the same node is treated as the same
 /// queued message.
-pub(super) fn of_message_id(ledger: &Ledger, call: &Call) -> Option<Finding> {
+pub(super) fn for_message_id(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call).filter(|(_, route)| route.has("enqueue.id"))?;
     let first = &ledger.calls[call.case];
     let (earlier, _) =
@@ -170,7 +176,7 @@ pub(super) fn of_message_id(ledger: &Ledger, call: &Call) -> Option<Finding> {
         _ => return None,
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::AccountedFor,

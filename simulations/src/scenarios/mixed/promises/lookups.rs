@@ -45,7 +45,7 @@ pub(super) fn own_values(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> 
 
     let (call, what) = wrong?;
     let evidence = format!("arrives, and {what}");
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::Lookups,
@@ -56,12 +56,12 @@ pub(super) fn own_values(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> 
 
 /// Checks `X-Missing-Lookups`, and that the route's cache shares a response only between requests
 /// with the same looked-up values.
-pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
+pub(super) fn for_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call).filter(|_| call.is_served())?;
     let is_incomplete = route.has("lookup.offer") && !has_offer(call.case);
     let is_marked = answer.text.contains("\"x-missing-lookups\"");
 
-    let made_with = answer.made.map(|made| &ledger.arrivals[made]);
+    let made_with = answer.created.map(|made| &ledger.arrivals[made]);
     let wrong = made_with
         .filter(|_| route.has("lookup.account"))
         .and_then(|arrival| wrong_value(arrival, call, route));
@@ -75,7 +75,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         ),
     };
 
-    Some(Finding::of(
+    Some(Finding::new(
         ledger,
         call,
         Promise::Lookups,

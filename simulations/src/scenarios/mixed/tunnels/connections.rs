@@ -152,7 +152,7 @@ impl Connection {
 
     /// Returns all that one end writes. No two connections or directions have the same bytes.
     fn bytes_of(&self, party: Party) -> Vec<u8> {
-        let mut rng = SeededRng::of(self.number as u64, &format!("{party:?}"));
+        let mut rng = SeededRng::named(self.number as u64, &format!("{party:?}"));
         let length = self.script.piece * (self.script.pauses as usize + 2);
         let mut bytes = Vec::with_capacity(length + 8);
         while bytes.len() < length {
@@ -207,7 +207,7 @@ fn client_hello(server_name: &str) -> Vec<u8> {
 
 /// Opens connections to the nodes that are ready, for as long as the ledger says.
 pub(crate) async fn keep_connecting(ledger: SharedLedger, seed: u64, from: Place) {
-    let mut rng = SeededRng::of(seed, &format!("connections from {from:?}"));
+    let mut rng = SeededRng::named(seed, &format!("connections from {from:?}"));
     let [raw, db, apps] = SERVER_NAMES;
     loop {
         sleep(match from {

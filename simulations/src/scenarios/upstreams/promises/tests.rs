@@ -12,7 +12,7 @@ fn ms(ms: u64) -> Duration {
 
 /// Endpoint 0 has a fault from 1 s to 5 s.
 fn plan(kind: EndpointFaultKind) -> UpstreamsPlan {
-    UpstreamsPlan::of(kind, 0, ms(1_000), ms(5_000))
+    UpstreamsPlan::new(kind, 0, ms(1_000), ms(5_000))
 }
 
 fn pool(at: usize) -> String {

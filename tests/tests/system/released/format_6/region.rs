@@ -38,7 +38,7 @@ impl Region {
     pub(super) async fn new() -> Self {
         let issuer_key = SigningKey::new("2");
         let issuer = issuer(issuer_key.published(json!({}))).await;
-        let mut data = ReleasedData::of_format(6).with_stand_in(ISSUER_PORT, issuer.address);
+        let mut data = ReleasedData::for_format(6).with_stand_in(ISSUER_PORT, issuer.address);
 
         let mut endpoints = Vec::new();
         for (port, body) in ENDPOINT_PORTS.into_iter().zip(["27890", "27891", "27892"]) {

@@ -34,7 +34,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) async fn new(name: &'static str) -> Self {
         let services = Services::start().await;
-        let mut data = services.stand_in(ReleasedData::of_format(7));
+        let mut data = services.stand_in(ReleasedData::for_format(7));
 
         let mut addresses = BTreeMap::new();
         for node in ["eu-1", "eu-2", "us-1"] {

@@ -104,7 +104,7 @@ impl<'m, 'a> Addresses<'m, 'a> {
 
     /// Returns the address of `pass` for the connections of `host`, or `None` if it differs
     /// between them.
-    pub(super) fn of(&self, pass: &Directive, host: &str, ledger: &mut Ledger) -> Option<String> {
+    pub(super) fn get(&self, pass: &Directive, host: &str, ledger: &mut Ledger) -> Option<String> {
         self.expand(pass.arg(0), host, 0, ledger)
     }
 

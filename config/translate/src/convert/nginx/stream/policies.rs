@@ -206,7 +206,7 @@ impl<'a> Converter<'a> {
 
 /// Returns all connections of `server`, in the form that the code for locations takes.
 fn connections_of<'a>(server: &Scope<'a>) -> RequestSet<'a> {
-    RequestSet::new(&Rc::new(Location::of_server(server)), Variables::default())
+    RequestSet::new(&Rc::new(Location::for_server(server)), Variables::default())
 }
 
 fn are_same(one: &[&Directive], other: &[&Directive]) -> bool {

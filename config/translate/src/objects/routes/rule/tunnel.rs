@@ -57,7 +57,7 @@ impl RuleTranslation<'_, '_> {
             return Err(RuleError::SeveralRules.into());
         }
 
-        let mut action = RouteDraft::of_table(Table::default().with("auth", "none"));
+        let mut action = RouteDraft::from_table(Table::default().with("auth", "none"));
         action.extras.sees_client_certificates = self.group.tunnel_tls.sees_client_certificates;
         forward(backends, services, Vec::new(), &mut action)?;
 

@@ -4,7 +4,7 @@ use serde_json::json;
 /// Checks a body that passes the schema `before` against the schema `after`. Returns the
 /// violations, or else the new rules that cannot be decided.
 fn judged(before: &Value, after: &Value, body: &Value) -> String {
-    let shape = of_json(body, 7);
+    let shape = from_json(body, 7);
     let [before, after] =
         [before, after].map(|schema| Schema::parse(&schema.to_string()).fit(&shape, 7));
     assert_eq!(before.faults, []);

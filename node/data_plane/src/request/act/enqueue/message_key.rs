@@ -22,7 +22,7 @@ pub(super) struct MessageKey {
 /// Computes the deduplication key of a request that is to be queued. `body` is that of the caller,
 /// before any edit. `None` without an idempotency key, and for the `Idempotency-Key` of a caller
 /// that is not known, which could otherwise suppress the messages of others.
-pub(super) fn of(
+pub(super) fn message_key(
     forward: &PreparedForward<'_>,
     body: &[u8],
     enqueue: &Enqueue,
@@ -34,7 +34,7 @@ pub(super) fn of(
 
     let (head, origin) = (&admitted.checked.head, &admitted.checked.origin);
     let sender = MessageSender {
-        caller: Caller::of(admitted, &context.accepted_callers),
+        caller: Caller::new(admitted, &context.accepted_callers),
         route: &admitted.live_route.route,
         host: head.host(),
         forwarded_host: origin

@@ -54,7 +54,7 @@ fn node_hash(name: &str) -> String {
 /// with other scopes.
 fn key_of(ticket: &str, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> u128 {
     let mut caller = KeyWriter::without_secret();
-    if let Some(known) = Caller::of(admitted, &context.accepted_callers) {
+    if let Some(known) = Caller::new(admitted, &context.accepted_callers) {
         known.write_status_key(&mut caller);
     }
 
@@ -167,12 +167,12 @@ async fn find_state(
         let has_origin_answered = answers.iter().any(|answer| {
             is_origin(&answer.member)
                 && answer
-                    .page
+                    .reply
                     .as_ref()
                     .is_ok_and(|page| page["error"].is_null())
         });
         is_origin_unavailable |= !has_origin_answered && cluster.knows_other(is_origin);
-        reports.extend(answers.into_iter().filter_map(|answer| answer.page.ok()));
+        reports.extend(answers.into_iter().filter_map(|answer| answer.reply.ok()));
     }
 
     match merge(&reports) {

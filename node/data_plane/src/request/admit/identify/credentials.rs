@@ -9,7 +9,7 @@ use super::refusal::{
     IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal,
 };
 use crate::request::{
-    features::login::{self, ShownSession},
+    features::login::{self, PresentedSession},
     rejection::{CredentialRefusal, Rejection},
     state::{facts::RequestFacts, head::CheckedRequest},
     values::{
@@ -36,7 +36,7 @@ use std::{borrow::Cow, sync::Arc, time::SystemTime};
 
 /// The parts of a request from which authentication providers read credentials.
 #[derive(Clone, Copy)]
-pub(super) struct ShownRequest<'a> {
+pub(super) struct PresentedCredentials<'a> {
     pub(super) parts: &'a Parts,
     pub(super) checked: &'a CheckedRequest<'a>,
     /// The route's CORS policy, which names the other origins whose pages may authenticate by
@@ -45,7 +45,7 @@ pub(super) struct ShownRequest<'a> {
     pub(super) methods: Methods<'a>,
 }
 
-impl<'a> ShownRequest<'a> {
+impl<'a> PresentedCredentials<'a> {
     pub(super) fn new(
         route: Option<&'a Route>,
         parts: &'a Parts,
@@ -55,7 +55,7 @@ impl<'a> ShownRequest<'a> {
             parts,
             checked,
             cors: route.and_then(|route| route.cors.as_deref()),
-            methods: Methods::of(route, parts),
+            methods: Methods::new(route, parts),
         }
     }
 
@@ -129,7 +129,7 @@ impl<'a> ShownRequest<'a> {
         login: &LiveLogin,
         route: Option<&Route>,
         wall: SystemTime,
-    ) -> Result<ShownSession, IdentityRefusal> {
+    ) -> Result<PresentedSession, IdentityRefusal> {
         let session = login::from_cookie((provider, login), route, self.checked, wall)
             .map_err(|why| session_refusal(provider, why))?;
         if self.may_use_cookies() {
@@ -313,7 +313,7 @@ pub(crate) fn check_served_method(
         return Ok(());
     }
 
-    let request = ShownRequest::new(Some(&live.route), parts, checked);
+    let request = PresentedCredentials::new(Some(&live.route), parts, checked);
     for provider in enforcing_providers(live) {
         let takes_keys = matches!(provider.method, LiveAuthMethod::ApiKey);
         let credential = if takes_keys {

@@ -3,7 +3,7 @@
 
 use super::{
     GRANTED, Inquiry, MatchedRequest, PendingIdentity, WaitReason,
-    credentials::{ShownRequest, apply_edits},
+    credentials::{PresentedCredentials, apply_edits},
     refusal::{
         IdentityRefusal, introspection_refusal, password_refusal, session_refusal, token_refusal,
     },
@@ -48,7 +48,7 @@ impl PendingIdentity {
         context: &mut RequestContext,
     ) -> Result<Option<Arc<Identity>>, Rejection> {
         let live = request.live_route;
-        let inquiry = Inquiry::of_route(live, parts, request.checked);
+        let inquiry = Inquiry::for_route(live, parts, request.checked);
         let mut edits = Vec::new();
 
         for (position, reason) in std::mem::take(&mut self.waiting) {
@@ -146,7 +146,7 @@ async fn verify_with_new_keys(
     issuer: &Issuer,
     provider: &LiveProvider,
     refusal: TokenRefusal,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     context: &RequestContext,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let token = request.token(provider)?;
@@ -161,7 +161,7 @@ async fn verify_with_new_keys(
 async fn introspect(
     introspector: &Introspector,
     provider: &LiveProvider,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     context: &mut RequestContext,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let token = request.token(provider)?;

@@ -2,7 +2,7 @@
 
 use super::{
     Attempt, Inquiry, WaitReason,
-    credentials::ShownRequest,
+    credentials::PresentedCredentials,
     recorded,
     refusal::{
         IdentityRefusal, introspection_refusal, password_refusal, signature_refusal, token_refusal,
@@ -98,7 +98,7 @@ fn try_session(
     provider: &LiveProvider,
     login: &LiveLogin,
     route: Option<&Route>,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     hooks: &mut impl AuthHooks,
 ) -> Result<Attempt, IdentityRefusal> {
     match request.session(provider, login, route, hooks.wall_time()) {
@@ -130,7 +130,7 @@ pub(super) fn identify_by_certificate(
 
 fn identify_by_key(
     provider: &LiveProvider,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     hooks: &mut impl AuthHooks,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let key = match hooks.authenticate_key(&request.api_key(provider)?) {

@@ -5,7 +5,7 @@
 
 use super::{
     Attempt, WaitReason,
-    credentials::ShownRequest,
+    credentials::PresentedCredentials,
     immediate::{identify_by_certificate, may_miss_revocations},
     refusal::{IdentityRefusal, introspection_refusal, password_refusal, token_refusal},
     signed_body,
@@ -34,7 +34,7 @@ pub(crate) fn answers_of_all_providers(
     route: Option<&Route>,
     context: &RequestContext,
 ) -> Vec<(Arc<AuthProvider>, ProviderAnswer)> {
-    let request = ShownRequest::new(route, parts, checked);
+    let request = PresentedCredentials::new(route, parts, checked);
     let providers = context.snapshot.route_providers().iter();
     providers
         .map(|live| (live.provider.clone(), answer_of(live, &request, context)))
@@ -43,7 +43,7 @@ pub(crate) fn answers_of_all_providers(
 
 fn answer_of(
     live: &LiveProvider,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     context: &RequestContext,
 ) -> ProviderAnswer {
     match ask(live, request, context) {
@@ -64,7 +64,7 @@ fn answer_of(
 /// provider would have to wait, or cannot check the credential at the moment.
 fn ask(
     provider: &LiveProvider,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     context: &RequestContext,
 ) -> Result<ProviderAnswer, IdentityRefusal> {
     let wall = context.wall_time();
@@ -111,7 +111,7 @@ fn ask(
 
 fn ask_about_key(
     provider: &LiveProvider,
-    request: &ShownRequest<'_>,
+    request: &PresentedCredentials<'_>,
     wall: SystemTime,
     context: &RequestContext,
 ) -> Result<ProviderAnswer, IdentityRefusal> {

@@ -23,7 +23,7 @@ pub(crate) struct LimitDeciders<'a> {
 }
 
 impl<'a> LimitDeciders<'a> {
-    pub(crate) fn of(environment: &'a RequestEnvironment) -> Self {
+    pub(crate) fn from_environment(environment: &'a RequestEnvironment) -> Self {
         let RequestEnvironment {
             limiter,
             cluster_node,

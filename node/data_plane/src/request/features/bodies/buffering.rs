@@ -90,7 +90,7 @@ async fn read_upload(
         Err(ReadError::Broken(_)) => {
             let upload = context.attempts.upload.as_deref();
             Err(upload
-                .and_then(Rejection::of_upload)
+                .and_then(Rejection::for_upload)
                 .unwrap_or(Rejection::CallerGone))
         }
     }

@@ -52,7 +52,7 @@ pub fn predict_for_explain(
         work::render_quickly(template, variables).map_err(own_response::rejection)?;
     }
 
-    let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else {
+    let Some(incoming) = IncomingRequest::new(admitted, parts, request_id) else {
         return Ok(BodyProspect::default());
     };
 
@@ -140,7 +140,7 @@ pub fn predict_for_diff(
     request_id: &RequestId,
     is_known: &dyn Fn(&ApiParameter) -> bool,
 ) -> Option<ForeseenChecks> {
-    let incoming = IncomingRequest::of(admitted, parts, request_id)
+    let incoming = IncomingRequest::new(admitted, parts, request_id)
         .filter(|incoming| incoming.live.bodies.is_some())?;
     let rules = incoming.rules();
     let mut foreseen = ForeseenChecks::default();

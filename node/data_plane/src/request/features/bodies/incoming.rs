@@ -55,7 +55,7 @@ pub(super) struct IncomingRequest<'a> {
 impl<'a> IncomingRequest<'a> {
     /// Collects what body checks need of an admitted request. Returns `None` if the request is not
     /// forwarded.
-    pub(super) fn of(
+    pub(super) fn new(
         admitted: &'a AdmittedRequest<'a>,
         parts: &'a Parts,
         request_id: &'a RequestId,
@@ -136,7 +136,7 @@ impl<'a> IncomingRequest<'a> {
             side: BodySide::Request {
                 has_body: self.method_has_body(),
             },
-            head: ContentHead::of(self.headers),
+            head: ContentHead::from_headers(self.headers),
             is_checked: false,
         }
     }
@@ -249,7 +249,7 @@ impl<'a> IncomingRequest<'a> {
         }
 
         let query = self.target.query().unwrap_or_default();
-        ConnectForm::of(self.method, self.headers, query).is_some()
+        ConnectForm::new(self.method, self.headers, query).is_some()
     }
 
     fn check_parameters(
@@ -268,7 +268,7 @@ impl<'a> IncomingRequest<'a> {
         };
 
         let path = operation.document.below_base(path).unwrap_or_default();
-        let mut query = QueryPairs::of(self.query);
+        let mut query = QueryPairs::from_query(self.query);
         if self.is_protobuf {
             query.respell(&described.parameters);
         }

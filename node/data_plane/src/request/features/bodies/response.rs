@@ -125,7 +125,7 @@ async fn change_body(
     let rules = BodyRules {
         route: admitted.live_route.route.clone(),
         side,
-        head: ContentHead::of(response.headers()),
+        head: ContentHead::from_headers(response.headers()),
         is_checked: false,
     };
 

@@ -161,7 +161,7 @@ impl RequestValues<'_> {
                     captures.map(|(name, value)| (name, decoded(value))),
                 ))
             }
-            "query" => template_values::of_form(&checked.query, encoding_rs::UTF_8),
+            "query" => template_values::from_form(&checked.query, encoding_rs::UTF_8),
             "headers" => {
                 let headers = self
                     .headers
@@ -174,7 +174,7 @@ impl RequestValues<'_> {
                     Some(identity) => json!(identity.claims.members()),
                     None => json!({}),
                 };
-                template_values::of_json(&claims.to_string()).ok()
+                template_values::from_json(&claims.to_string()).ok()
             }
             "lookup" => Some(checked.lookups()?.for_templates()),
             "method" => Some(self.method.as_str().into()),

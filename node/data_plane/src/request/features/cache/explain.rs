@@ -75,9 +75,9 @@ impl CacheProspect {
         }
 
         if let Some(usable) = &found.usable {
-            let age = ResponseAge::of(usable, now);
+            let age = ResponseAge::from_usable(usable, now);
             self.ttl = Some(age.ttl());
-            self.result = Some(match age.reuse(&RequestDirectives::of(headers)) {
+            self.result = Some(match age.reuse(&RequestDirectives::from_headers(headers)) {
                 Reuse::Fresh => CacheResult::Hit,
                 Reuse::Stale => CacheResult::Stale,
                 Reuse::Validate => CacheResult::Miss,

@@ -289,7 +289,7 @@ impl Fetch {
         // part.
         if self.keeps_conditions
             && headers.contains_key(header::CONTENT_RANGE)
-            && Conditions::of(&self.headers).has_range()
+            && Conditions::from_headers(&self.headers).has_range()
         {
             return Err(NotStored::Partial);
         }
@@ -317,7 +317,7 @@ impl Fetch {
         if !is_for_all && self.varies_by_unknown_headers() {
             vary.push(vary::UNKNOWN_HEADERS.clone());
         }
-        let tags = tags::of_response(headers)
+        let tags = tags::for_response(headers)
             .ok_or(NotStored::Tags)?
             .into_iter()
             .flat_map(|tag| tag.forms(&self.host, self.live.route.place.document()))

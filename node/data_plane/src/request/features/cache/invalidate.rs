@@ -30,7 +30,7 @@ pub(super) fn is_write(method: &Method, route: &Route) -> bool {
 }
 
 impl PendingPurge {
-    pub(crate) fn of_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
+    pub(crate) fn for_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
         let checked = &admitted.checked;
         let template = template_context(admitted, context.request_id());
         let route = &admitted.live_route.route;
@@ -68,7 +68,7 @@ impl PendingPurge {
             return None;
         }
 
-        let purge = Self::of_request(admitted, context);
+        let purge = Self::for_request(admitted, context);
         let mut text = purge.path?;
         for tag in purge.named.iter() {
             let _ = write!(text, " {:x}", tag.0);
@@ -79,7 +79,7 @@ impl PendingPurge {
 
     /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is
     /// the route of the queue's deliveries.
-    pub(crate) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
+    pub(crate) fn for_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
         let note = message
             .headers
             .get(X_SHOAL_PURGE)

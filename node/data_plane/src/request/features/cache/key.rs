@@ -129,7 +129,7 @@ impl KeyedRequest<'_> {
             .add_optional(self.raw_query);
 
         let per = &route.policy.per;
-        let is_known = match Caller::of(self.admitted, self.accepted) {
+        let is_known = match Caller::new(self.admitted, self.accepted) {
             Some(caller) => caller.write_cache_key(per, &mut writer),
             None => matches!(per, CacheSharing::Anonymous | CacheSharing::All),
         };
@@ -302,14 +302,14 @@ pub(super) fn request_tags(
 
     let mut tags = Vec::new();
     tags.extend_from_slice(&route.tags);
-    tags.extend(Tag::of_request(hosts.into_iter().flatten(), path, query));
+    tags.extend(Tag::for_request(hosts.into_iter().flatten(), path, query));
 
     // The route matches `/Users` and `/users` alike, so a purge of the lower-case path has to reach
     // both.
     if settings.matcher.ignores_case {
         let lower = config::lower_case(path);
         if lower != path {
-            tags.extend(Tag::of_request(hosts.into_iter().flatten(), &lower, query));
+            tags.extend(Tag::for_request(hosts.into_iter().flatten(), &lower, query));
         }
     }
 
@@ -317,7 +317,11 @@ pub(super) fn request_tags(
     if path.contains("//") {
         let merged = merge_slashes(path.as_bytes());
         let merged = String::from_utf8_lossy(&merged);
-        tags.extend(Tag::of_request(hosts.into_iter().flatten(), &merged, query));
+        tags.extend(Tag::for_request(
+            hosts.into_iter().flatten(),
+            &merged,
+            query,
+        ));
     }
 
     let template = template_context(admitted, request_id);

@@ -189,7 +189,7 @@ impl<'a> Miss<'a> {
     }
 
     pub(super) async fn resolve(mut self) -> Answer {
-        self.context.report.cache = Some(CacheOutcome::of(CacheResult::Miss));
+        self.context.report.cache = Some(CacheOutcome::from_result(CacheResult::Miss));
         let began = self.now();
         let answer = self.look_up_until_answered().await;
         let now = self.now();
@@ -392,7 +392,7 @@ impl<'a> Miss<'a> {
             .copied()
             .collect();
         let cache = &self.environment.cache;
-        if ResponseAge::of(&usable, joined).reuse(&self.directives) != Reuse::Fresh
+        if ResponseAge::from_usable(&usable, joined).reuse(&self.directives) != Reuse::Fresh
             || cache.is_purged(&response_tags, response.began)
         {
             return None;
@@ -402,11 +402,11 @@ impl<'a> Miss<'a> {
             return Some(self.respond(&usable, CacheResult::Collapsed, None));
         };
 
-        let age = ResponseAge::of(&usable, self.now());
+        let age = ResponseAge::from_usable(&usable, self.now());
         let response = respond::from_coming(response, age.age, coming)?;
         self.context.report.cache = Some(CacheOutcome {
             ttl: Some(age.ttl()),
-            ..CacheOutcome::of(CacheResult::Collapsed)
+            ..CacheOutcome::from_result(CacheResult::Collapsed)
         });
 
         let response = respond::from_streamed(response, Some(&self.conditions), &Method::GET);
@@ -422,7 +422,7 @@ impl<'a> Miss<'a> {
         failure: Option<FetchFailure>,
     ) -> Option<Answer> {
         if let Some(usable) = &found.usable {
-            let age = ResponseAge::of(usable, self.now());
+            let age = ResponseAge::from_usable(usable, self.now());
             let serves_stale = match age.reuse(&self.directives) {
                 Reuse::Fresh => return Some(self.respond(usable, source, None)),
                 Reuse::Stale => true,
@@ -468,7 +468,7 @@ impl<'a> Miss<'a> {
         let reason = self.forward_reason(&found);
         self.context.report.cache = Some(CacheOutcome {
             forward: Some(reason),
-            ..CacheOutcome::of(CacheResult::Miss)
+            ..CacheOutcome::from_result(CacheResult::Miss)
         });
 
         if let Err(refusal) =
@@ -675,7 +675,7 @@ impl<'a> Miss<'a> {
         self.environment
             .cache
             .check(stale?.response.clone(), now)
-            .filter(|usable| ResponseAge::of(usable, now).may_replace_error())
+            .filter(|usable| ResponseAge::from_usable(usable, now).may_replace_error())
     }
 
     fn replaces_errors(&self, stale: Option<&Usable>) -> bool {
@@ -696,7 +696,7 @@ impl<'a> Miss<'a> {
         result: CacheResult,
         forward: Option<ForwardReason>,
     ) -> Answer {
-        let age = ResponseAge::of(usable, self.now());
+        let age = ResponseAge::from_usable(usable, self.now());
         self.context.report.cache = Some(CacheOutcome {
             result,
             not_stored: None,
@@ -724,7 +724,11 @@ impl<'a> Miss<'a> {
     fn forward_reason(&self, found: &Found) -> ForwardReason {
         match &found.usable {
             // The response is fresh, but the request's `Cache-Control` does not accept it.
-            Some(usable) if ResponseAge::of(usable, self.now()).stale_for.is_none() => {
+            Some(usable)
+                if ResponseAge::from_usable(usable, self.now())
+                    .stale_for
+                    .is_none() =>
+            {
                 ForwardReason::Request
             }
             Some(_) => ForwardReason::Stale,

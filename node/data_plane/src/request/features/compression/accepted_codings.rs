@@ -22,7 +22,7 @@ impl AcceptedCodings {
     /// Parses `Accept-Encoding`. Without the field no coding is accepted: the standard allows any
     /// then, but many such callers can decode none. Entries that cannot be understood accept
     /// nothing either.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let mut named = [None; ContentCoding::COUNT];
         let mut original = None;
         let mut wildcard = None;
@@ -181,6 +181,6 @@ mod tests {
             headers.append(name, line);
         }
 
-        AcceptedCodings::of(&headers)
+        AcceptedCodings::from_headers(&headers)
     }
 }

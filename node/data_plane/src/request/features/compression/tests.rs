@@ -7,7 +7,7 @@ const JSON: &str = "content-type: application/json";
 /// The head of a response with a body of `length` bytes, as the caller of a GET gets it.
 fn answered(request: &str, status: u16, length: impl Into<Option<u64>>, response: &str) -> String {
     let (mut request, mut response) = (fields(request), fields(response));
-    let compression = ResponseCompression::of_request(&Method::GET, &mut request);
+    let compression = ResponseCompression::for_request(&Method::GET, &mut request);
     let status = StatusCode::from_u16(status).expect("a status");
     if let Some(coding) = compression.choose_coding(status, length.into(), &mut response) {
         describe_coding(coding, &mut response);
@@ -226,7 +226,7 @@ fn endpoints_get_the_tags_that_they_gave() {
         ),
     ] {
         let mut headers = fields(sent);
-        ResponseCompression::of_request(&Method::GET, &mut headers);
+        ResponseCompression::for_request(&Method::GET, &mut headers);
         headers.remove(header::ACCEPT_ENCODING);
         assert_eq!(text(&headers), expected, "{sent}");
     }

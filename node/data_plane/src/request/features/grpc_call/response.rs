@@ -54,10 +54,12 @@ pub(crate) async fn finish(
     let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
     *response = match forward.call.take() {
         Some(call) => {
-            let translated = call.finish(answer, CallContext::of(context)).await?;
+            let translated = call
+                .finish(answer, CallContext::from_context(context))
+                .await?;
             cost::watch_translated(translated, context)
         }
-        None => watch_upload(answer, CallContext::of(context)),
+        None => watch_upload(answer, CallContext::from_context(context)),
     };
 
     Ok(())
@@ -76,7 +78,7 @@ impl PendingCall {
             return Ok(response);
         }
 
-        let upload = CallUpload::of(context);
+        let upload = CallUpload::from_context(context);
         match self {
             Self::Json(call) => call.finish(Answer::new(response, upload)).await,
             Self::Connect(call) if call.form().is_stream => {
@@ -106,7 +108,11 @@ fn watch_upload(
         return response;
     }
 
-    let translation = TranslatedBody::new(Answers::Grpc, CallUpload::of(context), Bytes::new());
+    let translation = TranslatedBody::new(
+        Answers::Grpc,
+        CallUpload::from_context(context),
+        Bytes::new(),
+    );
     response.map(|body| body.translated(translation))
 }
 

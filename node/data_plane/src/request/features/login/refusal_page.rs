@@ -22,7 +22,7 @@ impl RefusalPage {
     /// Returns the page that explains a rejection to the user. `None` if the request is not a
     /// browser's navigation, if the rejection has nothing to do with a login, or if the route's
     /// `errors` has its own page for it.
-    pub(crate) fn of(
+    pub(crate) fn new(
         rejection: &Rejection,
         parts: &Parts,
         context: &RequestContext,

@@ -39,7 +39,7 @@ const TEMPORARILY_UNUSABLE: Option<SessionFault> = None;
 pub(crate) type SignedIn = (Arc<Identity>, Option<HeaderEdit>);
 
 /// A login session from a request's cookies that has not ended, but may need a refresh.
-pub(crate) struct ShownSession {
+pub(crate) struct PresentedSession {
     session: Session,
     /// False if the cookie has to be encrypted again.
     has_current_seal: bool,
@@ -47,7 +47,7 @@ pub(crate) struct ShownSession {
     standing: Standing,
 }
 
-impl ShownSession {
+impl PresentedSession {
     /// Whether the session can be used as it is. Otherwise it goes to [`renew`].
     pub(crate) fn is_current(&self) -> bool {
         self.has_current_seal && self.standing == Standing::Good
@@ -71,21 +71,21 @@ pub(crate) fn from_cookie(
     route: Option<&Route>,
     checked: &CheckedRequest<'_>,
     wall: SystemTime,
-) -> Result<ShownSession, SessionFault> {
+) -> Result<PresentedSession, SessionFault> {
     let sent = checked
         .login_cookies
         .as_deref()
         .ok_or(SessionFault::Missing)?;
     let jar = CookieJar {
         login,
-        site: &Site::of(checked),
+        site: &Site::from_head(checked),
         sent,
     };
     let (session, has_current_seal) = jar.session()?;
 
     match standing(&session, provider, login, route, wall) {
         Standing::Over(why) => Err(why),
-        standing => Ok(ShownSession {
+        standing => Ok(PresentedSession {
             session,
             has_current_seal,
             standing,
@@ -104,7 +104,7 @@ pub(crate) fn removal_of_cookie(
     if let Some(sent) = checked.login_cookies.as_deref() {
         let jar = CookieJar {
             login,
-            site: &Site::of(checked),
+            site: &Site::from_head(checked),
             sent,
         };
         jar.remove_session(&mut edits);
@@ -118,13 +118,13 @@ pub(crate) fn removal_of_cookie(
 /// `Err(Some(_))` says why the session has ended. `Err(None)` means that it cannot be used at the
 /// moment, for example because the issuer is down, but may be later.
 pub(crate) async fn renew(
-    mut shown: ShownSession,
+    mut presented: PresentedSession,
     (provider, login): (&LiveProvider, &Arc<LiveLogin>),
     (route, checked): (&Route, &CheckedRequest<'_>),
     context: &mut RequestContext,
 ) -> Result<SignedIn, Option<SessionFault>> {
     let environment = context.connection.environment.clone();
-    let site = Site::of(checked);
+    let site = Site::from_head(checked);
     let sent = checked
         .login_cookies
         .as_deref()
@@ -152,19 +152,19 @@ pub(crate) async fn renew(
     };
 
     // `round` counts the refreshes of a session.
-    let first_round = shown.session.round;
+    let first_round = presented.session.round;
     for _ in 0..ROUNDS_MAX {
-        match renewal.refresh_if_due(&mut shown, context).await? {
+        match renewal.refresh_if_due(&mut presented, context).await? {
             NextStep::CheckAgain => {}
             NextStep::Stop => break,
         }
     }
 
     // The cookie is also set for a request that is refused, because the old refresh token is spent.
-    let is_cookie_outdated = shown.session.round != first_round || !shown.has_current_seal;
+    let is_cookie_outdated = presented.session.round != first_round || !presented.has_current_seal;
     if is_cookie_outdated
         && let Err(why) = jar.set_session(
-            &shown.session,
+            &presented.session,
             unix_seconds(environment.world.wall_time()),
             context,
         )
@@ -172,8 +172,8 @@ pub(crate) async fn renew(
         return Err(give_up(&why, &jar, context));
     }
 
-    match shown.standing {
-        Standing::Good | Standing::Due => Ok(shown.signed_in(login)),
+    match presented.standing {
+        Standing::Good | Standing::Due => Ok(presented.signed_in(login)),
         Standing::NeedsRefresh | Standing::Unconfirmed => Err(TEMPORARILY_UNUSABLE),
         Standing::Over(why) => Err(Some(why)),
     }
@@ -201,20 +201,20 @@ impl Renewal<'_> {
     /// ended and that its cookies are removed.
     async fn refresh_if_due(
         &self,
-        shown: &mut ShownSession,
+        presented: &mut PresentedSession,
         context: &mut RequestContext,
     ) -> Result<NextStep, Option<SessionFault>> {
-        let wait = match shown.standing {
+        let wait = match presented.standing {
             Standing::Due => OPTIONAL_REFRESH_WAIT,
             Standing::NeedsRefresh => NEEDED_REFRESH_WAIT,
             _ => return Ok(NextStep::Stop),
         };
-        let Some(request) = refresh_request(&shown.session, self.login) else {
+        let Some(request) = refresh_request(&presented.session, self.login) else {
             return Ok(NextStep::Stop);
         };
 
         match refresh(request, wait, self.login, self.environment).await {
-            Ok(grant) => self.apply_grant(&grant, shown, context),
+            Ok(grant) => self.apply_grant(&grant, presented, context),
             Err(GrantError::Refused(why) | GrantError::Denied(why)) => {
                 context.note_login(format!("cannot refresh the session: {why}"));
                 self.jar.remove_session(&mut context.service_edits);
@@ -231,30 +231,30 @@ impl Renewal<'_> {
     fn apply_grant(
         &self,
         grant: &Grant,
-        shown: &mut ShownSession,
+        presented: &mut PresentedSession,
         context: &mut RequestContext,
     ) -> Result<NextStep, Option<SessionFault>> {
         if let Some(remark) = grant.remark.clone() {
             context.note_login(remark);
         }
 
-        shown.session = match self.with_grant(&shown.session, grant, context) {
+        presented.session = match self.with_grant(&presented.session, grant, context) {
             Ok(renewed) => renewed,
             Err(why) => return Err(give_up(&why, self.jar, context)),
         };
 
-        let session = &shown.session;
+        let session = &presented.session;
         let wall = self.environment.world.wall_time();
         let lacks_claims = !session.knows(self.login.policy.claims_for(self.route));
 
         // The route reads claims that the session lacks. If the refresh has brought no claims at
         // all, a new login may, so the session ends.
         if lacks_claims && grant.claims.is_none() {
-            shown.standing = Standing::Over(SessionFault::Outdated);
+            presented.standing = Standing::Over(SessionFault::Outdated);
             return Ok(NextStep::Stop);
         }
 
-        shown.standing = standing(session, self.provider, self.login, Some(self.route), wall);
+        presented.standing = standing(session, self.provider, self.login, Some(self.route), wall);
         if lacks_claims {
             let note = "the claims that this route uses are too large for the session cookies";
             context.note_login(note.into());

@@ -30,7 +30,7 @@ pub(super) struct PendingAnswer {
 }
 
 impl AnswerCopy {
-    pub(super) fn of(
+    pub(super) fn new(
         status: StatusCode,
         headers: &HeaderMap,
         memory: &MemoryBudget,
@@ -44,7 +44,7 @@ impl AnswerCopy {
 
         let answer = PendingAnswer {
             status: status.as_u16(),
-            head: ContentHead::of(headers),
+            head: ContentHead::from_headers(headers),
             call_status: copy.call_status.clone(),
             body: copied,
         };

@@ -247,7 +247,7 @@ impl CopiedRequest {
 
         to.service().metrics.count_response(head.status);
         let (mut copy, mut answer) =
-            AnswerCopy::of(head.status, &head.headers, &self.environment.copies.memory);
+            AnswerCopy::new(head.status, &head.headers, &self.environment.copies.memory);
         let reading = read_body(&mut body, &mut copy, &mut answer);
         let body = timeout(WAIT_MAX, reading).await.unwrap_or(None);
         attempts.end(world.now(), head.status.is_server_error(), None);

@@ -9,8 +9,8 @@ const X_IMPORTANCE: HeaderName = HeaderName::from_static("x-importance");
 
 /// Returns the importance of a request: what the route gives the caller's plan, or less if
 /// `X-Importance` asks for that.
-pub(crate) fn of(request: &KeyInputs<'_>) -> Importance {
-    let given = request.route.importance.of_plan(request.plan().as_deref());
+pub(crate) fn importance(request: &KeyInputs<'_>) -> Importance {
+    let given = request.route.importance.for_plan(request.plan().as_deref());
     let asked = request
         .headers
         .get_all(X_IMPORTANCE)

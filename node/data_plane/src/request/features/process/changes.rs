@@ -152,7 +152,7 @@ impl HeadChange {
     }
 
     /// Returns the status and the headers of a response with the change applied.
-    pub(super) fn of_response(
+    pub(super) fn for_response(
         &self,
         status: StatusCode,
         headers: &HeaderMap,
@@ -405,7 +405,7 @@ impl ShownRequest {
 
             parts
                 .extensions
-                .insert(ProcessedHeaders::of(&self.changed, &self.headers));
+                .insert(ProcessedHeaders::new(&self.changed, &self.headers));
         }
 
         Ok(())
@@ -495,7 +495,7 @@ impl ProcessedPath {
 pub(crate) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
 
 impl ProcessedHeaders {
-    fn of(names: &[HeaderName], headers: &HeaderMap) -> Self {
+    fn new(names: &[HeaderName], headers: &HeaderMap) -> Self {
         let mut changed = Vec::with_capacity(names.len());
         for name in names {
             let values = headers.get_all(name).iter().cloned().collect();

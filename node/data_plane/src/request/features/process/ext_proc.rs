@@ -80,7 +80,7 @@ impl Stream {
             connection: Connection::new(processor, &request.shown.headers, context),
             to_processor,
             incoming: Incoming::Unsent(unsent),
-            modes: Modes::of(config),
+            modes: Modes::from_config(config),
             remark: None,
             memory: context.connection.environment.bodies.memory.clone(),
         };
@@ -379,7 +379,7 @@ impl Stream {
         if matches!(part, Part::RequestHead | Part::ResponseHead)
             && let Some(mode) = answer.mode_override
         {
-            self.modes = Modes::of(&self.processor().config)
+            self.modes = Modes::from_config(&self.processor().config)
                 .overridden_by(&mode)
                 .map_err(Stop::Failed)?;
         }

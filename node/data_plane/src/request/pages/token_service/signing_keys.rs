@@ -62,7 +62,7 @@ fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>,
         .ok_or_else(|| no_key("the node has not joined the cluster yet"))?;
     let content = serde_json::to_vec(&content).map_err(no_key)?;
     let edit = RecordEdit {
-        id: RecordId::of(RecordKind::SIGNING_KEY, &records.chance::<16>()),
+        id: RecordId::from_name(RecordKind::SIGNING_KEY, &records.random_bits::<16>()),
         kind: RecordKind::SIGNING_KEY,
         author: records.origin.clone(),
         groups: vec![(SIGNING_KEY_GROUP, content.into())],

@@ -639,7 +639,7 @@ impl CallBody {
             world: context.world.clone(),
         });
 
-        match GrpcStatus::of(&head.headers) {
+        match GrpcStatus::from_fields(&head.headers) {
             Some(status) => body.count(CallEvent::StatusInHead(status)),
             None if body.source.is_end_stream() => body.count(CallEvent::Broken),
             None => {}

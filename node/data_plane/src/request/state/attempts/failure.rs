@@ -125,7 +125,7 @@ pub(crate) enum EndpointFault {
 
 impl Rejection {
     /// Returns the rejection for a request whose upload has failed, or `None` if it has not.
-    pub(crate) fn of_upload(upload: &UploadStatus) -> Option<Self> {
+    pub(crate) fn for_upload(upload: &UploadStatus) -> Option<Self> {
         let failure = upload.failure()?;
         if let Some(why) = upload.refusal() {
             return Some(why.clone().into());
@@ -135,7 +135,7 @@ impl Rejection {
             UploadFailure::TooLarge => Self::BodyTooLarge,
             UploadFailure::TooSlow => Self::BodyTooSlow,
             UploadFailure::Broken | UploadFailure::Refused => Self::CallerGone,
-            UploadFailure::AccessEnded => Self::of_ended_access(),
+            UploadFailure::AccessEnded => Self::from_ended_access(),
         })
     }
 }

@@ -123,8 +123,8 @@ impl RequestReport {
         // costs more than most of this function.
         let [high, low, span] = world.random_triple();
         let random = [high, low];
-        let request_id = RequestId::of(headers, trusted, wall, random);
-        let trace = Trace::of(headers, span, random);
+        let request_id = RequestId::from_headers(headers, trusted, wall, random);
+        let trace = Trace::from_headers(headers, span, random);
         let logged = snapshot.reporting.log.select_headers(headers);
 
         Self {
@@ -190,7 +190,7 @@ impl RequestReport {
 
     /// Records that shoal answers the request with this rejection.
     pub(crate) fn set_rejection(&mut self, rejection: &Rejection, listener: &ListenerConfig) {
-        self.set_hint(hints::of_rejection(
+        self.set_hint(hints::from_rejection(
             rejection,
             self.route_config(),
             listener,
@@ -249,7 +249,7 @@ impl RequestReport {
     ) {
         let has_failed = self.error_code.is_some() || status.as_u16() >= 400;
         if has_failed {
-            self.set_hint(fault.map(hints::of_endpoint_fault));
+            self.set_hint(fault.map(hints::for_endpoint_fault));
         }
 
         let Some(rules) = &mut self.rules else { return };
@@ -389,7 +389,7 @@ impl RequestReport {
             None => (bytes_in, self.bytes_out),
         };
 
-        let client = self.identity.as_deref().map(UsingClient::of);
+        let client = self.identity.as_deref().map(UsingClient::from_identity);
         let used = UsedRequest {
             outcome,
             bytes_in,

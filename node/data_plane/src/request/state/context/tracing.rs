@@ -56,7 +56,7 @@ impl RequestTracing {
             caller_samples,
             is_trusted || settings.trust_callers,
             settings.sample,
-            trace.chance(),
+            trace.sampling_bits(),
         );
 
         Some(Self {

@@ -94,7 +94,7 @@ impl LimitResult<'_> {
         verdicts.sort_by_key(|(_, verdict)| Reverse(verdict.remaining()));
 
         for (position, verdict) in verdicts {
-            let unit = EnvoyRate::of(&self.limit(position).limit).unit;
+            let unit = EnvoyRate::from_limit(&self.limit(position).limit).unit;
             fields.push((format!("x-ratelimit-limit-{unit:?}"), verdict.burst()));
             fields.push((
                 format!("x-ratelimit-remaining-{unit:?}"),

@@ -106,7 +106,8 @@ impl CallBody {
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
                 Some(trailers) => self.count(
-                    GrpcStatus::of(trailers).map_or(CallEvent::Broken, CallEvent::StatusInTrailers),
+                    GrpcStatus::from_fields(trailers)
+                        .map_or(CallEvent::Broken, CallEvent::StatusInTrailers),
                 ),
                 // The body ends without trailers, so the call has no status.
                 None if self.source.is_end_stream() => self.count(CallEvent::Broken),

@@ -289,7 +289,7 @@ pub(crate) struct FileReader {
 }
 
 impl FileReader {
-    pub(crate) fn of(context: &RequestContext) -> Self {
+    pub(crate) fn from_context(context: &RequestContext) -> Self {
         Self {
             world: context.world().clone(),
             files: context.snapshot.files.clone(),

@@ -213,7 +213,7 @@ pub(crate) struct CallUpload {
 }
 
 impl CallUpload {
-    pub(crate) fn of(context: CallContext<'_>) -> Self {
+    pub(crate) fn from_context(context: CallContext<'_>) -> Self {
         Self {
             status: context.upload.cloned(),
             request_id: context.request_id.clone(),
@@ -228,7 +228,7 @@ impl CallUpload {
             return None;
         }
 
-        Rejection::of_upload(status)
+        Rejection::for_upload(status)
     }
 }
 
@@ -243,7 +243,7 @@ pub(crate) struct CallContext<'a> {
 }
 
 impl<'a> CallContext<'a> {
-    pub(crate) fn of(context: &'a RequestContext) -> Self {
+    pub(crate) fn from_context(context: &'a RequestContext) -> Self {
         Self {
             apis: &[],
             upload: context.attempts.upload.as_ref(),

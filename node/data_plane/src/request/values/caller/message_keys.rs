@@ -53,7 +53,7 @@ impl<'a> MessageSender<'a> {
             Caller::write_sender
         });
 
-        let values = PassedValues::of(self).values(self);
+        let values = PassedValues::from_sender(self).values(self);
         let mut proofs = self.caller.iter().flat_map(|caller| &caller.proofs);
         if values.is_empty() && !proofs.any(Proof::is_token_without_subject) {
             return sender;

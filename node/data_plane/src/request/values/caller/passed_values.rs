@@ -45,7 +45,7 @@ pub(super) struct PassedValues<'a> {
 }
 
 impl<'a> PassedValues<'a> {
-    pub(super) fn of(sender: &MessageSender<'a>) -> Self {
+    pub(super) fn from_sender(sender: &MessageSender<'a>) -> Self {
         let (route, request) = (sender.route, &sender.route.request);
 
         // The route stands for its only host, and an address is that of a node or a balancer.

@@ -135,7 +135,7 @@ impl<'a> KongAccess<'a> {
         };
 
         self.plugins
-            .extend(Plugin::of(item, document, is_nested).map(|plugin| (plugin, scope)));
+            .extend(Plugin::new(item, document, is_nested).map(|plugin| (plugin, scope)));
     }
 
     /// Works out the restrictions of consumers and groups. `None` if the file says nothing about
@@ -153,7 +153,8 @@ impl<'a> KongAccess<'a> {
         }
 
         let consumer = |reference: &'a Value| {
-            ConsumerName::of(reference).or_else(|| ConsumerName::of(consumers.find(reference)?))
+            ConsumerName::from_consumer(reference)
+                .or_else(|| ConsumerName::from_consumer(consumers.find(reference)?))
         };
 
         let mut access = ResolvedAccess::default();
@@ -248,7 +249,7 @@ impl<'a> ResolvedAccess<'a> {
     }
 
     /// Returns the access restrictions of a Kong consumer that is in these `acl` groups.
-    pub(super) fn of(
+    pub(super) fn get(
         &self,
         consumer: ConsumerName<'a>,
         acl_groups: &BTreeSet<&str>,

@@ -82,7 +82,7 @@ pub(super) struct Plugin<'a> {
 impl<'a> Plugin<'a> {
     /// Reads a Kong plugin, or returns `None` if it is disabled. `is_nested` says whether it is
     /// written below a service or a route.
-    pub(super) fn of(item: &'a Value, document: &'a Value, is_nested: bool) -> Option<Self> {
+    pub(super) fn new(item: &'a Value, document: &'a Value, is_nested: bool) -> Option<Self> {
         let is_partial = is_nested
             || ["service", "route", "condition"]
                 .iter()

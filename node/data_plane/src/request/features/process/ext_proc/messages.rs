@@ -56,7 +56,7 @@ pub(super) struct Change {
 }
 
 impl Modes {
-    pub(super) fn of(config: &ProcessorConfig) -> Self {
+    pub(super) fn from_config(config: &ProcessorConfig) -> Self {
         Self {
             request_body: config.request == ShownPart::Body,
             response_head: config.response != ShownPart::None,
@@ -192,7 +192,7 @@ pub(super) fn immediate_response(
     };
     let status = final_status(code)?;
     let (status, mut headers) =
-        HeadChange::read(immediate.headers)?.of_response(status, &HeaderMap::new())?;
+        HeadChange::read(immediate.headers)?.for_response(status, &HeaderMap::new())?;
     let body = if has_no_body(status) {
         Bytes::new()
     } else {

@@ -22,7 +22,7 @@ pub(crate) struct IgnoredForwarding {
 
 impl IgnoredForwarding {
     #[cold]
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let forwarded = headers.get(header::FORWARDED).map(|value| value.as_bytes());
         let caller = headers
             .get(X_FORWARDED_FOR)
@@ -101,7 +101,7 @@ impl RequestReport {
     }
 
     fn blame_untrusted_proxy(&mut self) {
-        let hint = hints::of_untrusted_proxy(self.client_ip);
+        let hint = hints::for_untrusted_proxy(self.client_ip);
         let notes = self.rules.get_or_insert_default();
         notes.is_proxy_untrusted = true;
         notes.hint = Some(hint);

@@ -41,7 +41,7 @@ impl RequestReport {
         let settings = ended.settings;
         let policy = &settings.log;
         // One random number decides all sampling of this request.
-        let chance = self.trace.chance();
+        let random_bits = self.trace.sampling_bits();
         let outcome = RequestOutcome {
             status: status.as_u16(),
             has_error: self.has_error(),
@@ -54,10 +54,10 @@ impl RequestReport {
         }
 
         // The list of recent requests keeps them by kind. `None` if it does not keep this request.
-        let recent_kind = RequestKind::of(&outcome, &settings.requests, chance);
+        let recent_kind = RequestKind::new(&outcome, &settings.requests, random_bits);
         let is_error = outcome.has_error || result == Outcome::Failed;
         let is_logged = !self.is_unread_request
-            && policy.wants(status, is_error, chance)
+            && policy.wants(status, is_error, random_bits)
             && self
                 .route
                 .as_ref()

@@ -37,14 +37,14 @@ impl RequestReport {
 
         // shoal has rejected the request.
         if let Some(own_status) = self.rejected_with {
-            return match Outcome::of_status(own_status.as_u16()) {
+            return match Outcome::from_status(own_status.as_u16()) {
                 Outcome::Failed => Outcome::Failed,
                 _ => Outcome::Refused,
             };
         }
 
         // An error code without a rejection means that the response was not completed.
-        let by_status = Outcome::of_status(status.as_u16());
+        let by_status = Outcome::from_status(status.as_u16());
         if let Some(code) = self.error_code {
             return match code {
                 ErrorCode::CutByShutdown => by_status,

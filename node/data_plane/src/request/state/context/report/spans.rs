@@ -72,7 +72,11 @@ impl RequestReport {
         let attempt_count = attempts.earlier.len() + usize::from(attempts.last.is_some());
         let span_count = 1 + attempt_count + tracing.calls.len();
         let exporter = &ended.connection.environment.telemetry.spans;
-        exporter.add(&spans, span_count as u64, self.trace.chance() as usize);
+        exporter.add(
+            &spans,
+            span_count as u64,
+            self.trace.sampling_bits() as usize,
+        );
     }
 
     /// Whether the response was cut short, has the gRPC status of a server error, or was slow.

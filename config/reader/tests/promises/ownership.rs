@@ -3,7 +3,7 @@
 
 use crate::inputs::input_size;
 use config::{GatewayConfig, ListenerName, RoutingRequest};
-use config_reader::{Assembler, trespasses};
+use config_reader::{Assembler, ownership_violations};
 use http::{HeaderMap, HeaderValue, Method};
 use proptest::{
     prelude::*,
@@ -49,7 +49,7 @@ fn routes(prefix: &str, routes: &[impl AsRef<str>]) -> String {
 #[track_caller]
 fn taken(main: &str, before: &str, after: &str) -> Vec<String> {
     let with = |own| checked(&[("main", main), ("own", own)]).expect("no error");
-    trespasses(&with(before), &with(after), &is_own)
+    ownership_violations(&with(before), &with(after), &is_own)
 }
 
 #[track_caller]
@@ -381,7 +381,7 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
             return Ok(());
         };
 
-        let is_refused = !trespasses(&old, &new, &is_own).is_empty();
+        let is_refused = !ownership_violations(&old, &new, &is_own).is_empty();
         let is_taken = is_a_request_taken(&old, &new);
         prop_assert!(is_refused || !is_taken);
 
@@ -442,9 +442,10 @@ fn an_undo_takes_back_only_what_no_newer_route_of_another_document_has_got() {
     ] {
         let old = with(main, &[]);
         let new = with(main, &["/orders/**"]);
-        assert!(!trespasses(&old, &new, &is_own).is_empty());
+        assert!(!ownership_violations(&old, &new, &is_own).is_empty());
         assert_eq!(
-            !config_reader::trespasses_of_undo(&old, &new, Some(&earlier), &is_own).is_empty(),
+            !config_reader::ownership_violations_of_undo(&old, &new, Some(&earlier), &is_own)
+                .is_empty(),
             is_refused,
             "{main:?}"
         );

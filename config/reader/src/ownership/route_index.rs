@@ -111,18 +111,18 @@ impl<'a, T> RouteIndex<'a, T> {
             return self.competing(&matcher.host, &matcher.path, steps);
         }
 
-        self.of_all_hosts(&matcher.path, steps)
+        self.for_all_hosts(&matcher.path, steps)
     }
 
     /// Returns the routes that may have a request in common with this matcher.
     pub(crate) fn intersecting(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a T> {
         match matcher.host {
             HostPattern::Exact(_) => self.overlapping(&matcher.host, &matcher.path, steps),
-            _ => self.of_all_hosts(&matcher.path, steps),
+            _ => self.for_all_hosts(&matcher.path, steps),
         }
     }
 
-    fn of_all_hosts(&self, path: &PathPattern, steps: &mut usize) -> Vec<&'a T> {
+    fn for_all_hosts(&self, path: &PathPattern, steps: &mut usize) -> Vec<&'a T> {
         let roots: BTreeSet<&usize> = self.hosts.values().collect();
         self.below(roots.into_iter(), path, steps)
     }

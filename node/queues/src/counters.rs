@@ -5,7 +5,7 @@
 //! or deleted, and after a loss. They never count a record that was not on stable storage, so a
 //! record that is missing at startup was not lost to a killed process or a power failure.
 
-use api::queues::Books;
+use api::queues::QueueCounters;
 use bytes::{Buf as _, BufMut as _};
 use cluster::{Disk, DiskFile};
 use std::{
@@ -30,9 +30,9 @@ pub(super) struct RecordCounts {
 
 /// A queue's message counters, with the record counts of its waiting messages and of its dead
 /// letters.
-pub(super) type Balance = (Books, [RecordCounts; 2]);
+pub(super) type Balance = (QueueCounters, [RecordCounts; 2]);
 
-pub(super) struct BooksFile {
+pub(super) struct CountersFile {
     path: PathBuf,
     file: Option<Box<dyn DiskFile>>,
     written: Balance,
@@ -40,21 +40,21 @@ pub(super) struct BooksFile {
 
 /// Reconciles the message counters of the last run with the records that the queue's files have
 /// now.
-pub(super) fn reconciled((books, before): Balance, found: [RecordCounts; 2]) -> Books {
+pub(super) fn reconciled((counters, before): Balance, found: [RecordCounts; 2]) -> QueueCounters {
     let lacking = |had: RecordCounts, has: RecordCounts| {
         had.records
             .saturating_sub(has.records)
             .min(had.waiting.saturating_sub(has.waiting))
     };
-    let lost = books.lost + lacking(before[0], found[0]) + lacking(before[1], found[1]);
-    let undelivered = found[0].waiting + found[1].waiting + books.discarded + lost;
+    let lost = counters.lost + lacking(before[0], found[0]) + lacking(before[1], found[1]);
+    let undelivered = found[0].waiting + found[1].waiting + counters.discarded + lost;
 
     // The last messages may have been stored after the last write of the books.
-    let taken = (books.taken + lacking(found[0], before[0])).max(undelivered);
-    Books {
+    let taken = (counters.taken + lacking(found[0], before[0])).max(undelivered);
+    QueueCounters {
         taken,
         delivered: taken - undelivered,
-        discarded: books.discarded,
+        discarded: counters.discarded,
         lost,
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn directory_of(queues: &Path) -> PathBuf {
     queues.with_file_name(DIRECTORY)
 }
 
-impl BooksFile {
+impl CountersFile {
     pub(super) fn new(queues: &Path, name: &str) -> Self {
         Self {
             path: directory_of(queues).join(name),
@@ -85,14 +85,14 @@ impl BooksFile {
 
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().unwrap_or_default();
-        let books = Books {
+        let counters = QueueCounters {
             taken: next(),
             delivered: next(),
             discarded: next(),
             lost: next(),
         };
         let balance = (
-            books,
+            counters,
             [(); 2].map(|()| RecordCounts {
                 records: next(),
                 waiting: next(),
@@ -138,12 +138,17 @@ impl BooksFile {
     }
 }
 
-fn encode((books, logs): Balance) -> Vec<u8> {
+fn encode((counters, logs): Balance) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(LENGTH);
     let counts = logs.into_iter().flat_map(|log| [log.records, log.waiting]);
-    for number in [books.taken, books.delivered, books.discarded, books.lost]
-        .into_iter()
-        .chain(counts)
+    for number in [
+        counters.taken,
+        counters.delivered,
+        counters.discarded,
+        counters.lost,
+    ]
+    .into_iter()
+    .chain(counts)
     {
         bytes.put_u64_le(number);
     }
@@ -161,7 +166,7 @@ mod tests {
         let counts =
             |records, waiting| [RecordCounts { records, waiting }, RecordCounts::default()];
         let before = (
-            Books {
+            QueueCounters {
                 taken: 10,
                 delivered: 4,
                 discarded: 0,
@@ -188,7 +193,7 @@ mod tests {
         ] {
             assert_eq!(
                 reconciled(before, found),
-                Books {
+                QueueCounters {
                     taken,
                     delivered,
                     discarded: 0,

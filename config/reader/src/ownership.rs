@@ -28,19 +28,19 @@ pub(crate) const COMPARISONS_MAX: usize = 20_000_000;
 /// Describes how a configuration change intrudes on the documents of others, such as by taking
 /// their requests, a sentence each. Its author may change only the documents for which `is_own`
 /// holds; `old` and `new` differ only in those.
-pub fn trespasses(
+pub fn ownership_violations(
     old: &GatewayConfig,
     new: &GatewayConfig,
     is_own: &dyn Fn(&str) -> bool,
 ) -> Vec<String> {
-    trespasses_of_undo(old, new, None, is_own)
+    ownership_violations_of_undo(old, new, None, is_own)
 }
 
-/// Like [`trespasses`], describes how a change intrudes on other operators' configuration
+/// Like [`ownership_violations`], describes how a change intrudes on other operators' configuration
 /// documents, but for a rollback of a document to its state in `earlier`. The rollback may take
 /// back requests that routes which already existed then have gained since, and may use the
 /// definitions that the document used then.
-pub fn trespasses_of_undo(
+pub fn ownership_violations_of_undo(
     old: &GatewayConfig,
     new: &GatewayConfig,
     earlier: Option<&GatewayConfig>,
@@ -92,7 +92,8 @@ fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) ->
         // An override is matched by the rate.
         let is_same = |old: &&Arc<Limit>| {
             old.envoy == limit.envoy
-                && (!envoy.by_override || EnvoyRate::of(old) == EnvoyRate::of(limit))
+                && (!envoy.by_override
+                    || EnvoyRate::from_limit(old) == EnvoyRate::from_limit(limit))
         };
         is_own(&limit.place) && !before.get(&limit.name).is_some_and(is_same)
     });
@@ -267,7 +268,7 @@ impl<'a> Search<'a> {
             if now.is_some_and(|now| precedes(now, route)) {
                 continue;
             }
-            let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else {
+            let Some(common) = CommonRequests::new(&route.matcher, &other.matcher) else {
                 continue;
             };
 

@@ -141,6 +141,7 @@ impl Directive<'_> {
 
 /// Returns the directives in all lines of a header such as `Cache-Control`, with their names in
 /// lower case.
+#[inline]
 pub fn directives<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,

@@ -40,6 +40,7 @@ impl RequestSnapshot {
     /// Releases the request's configuration snapshot, except the settings for logs, traces and
     /// bans. To be called once the request needs only its own route: its response may stream for
     /// days, and would otherwise keep all routes of that configuration in memory.
+    #[inline]
     pub fn keep_only_for_report(&mut self) {
         if let Self::Whole(snapshot) = self {
             *self = Self::ForReport(snapshot.reporting.clone());

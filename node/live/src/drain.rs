@@ -35,6 +35,7 @@ pub struct DrainState {
 }
 
 impl DrainState {
+    #[inline]
     pub fn stage(&self) -> DrainStage {
         match self.stage.load(SeqCst) {
             0 => DrainStage::Serving,
@@ -44,6 +45,7 @@ impl DrainState {
         }
     }
 
+    #[inline]
     pub fn is_announced(&self) -> bool {
         self.stage() >= DrainStage::Announced
     }

@@ -31,6 +31,7 @@ struct Mark {
 
 impl LoopMarks {
     /// Creates the loop marks of a route. `node` is a number that is unique to this node.
+    #[inline]
     pub fn new(node: u64, route: &RouteId) -> Self {
         let mut hash = FnvHasher::default();
         hash.write(&node.to_le_bytes());
@@ -63,6 +64,7 @@ impl LoopMarks {
 
     /// Returns the `CDN-Loop` value that is added to this listener's forwarded requests, in
     /// addition to those of other proxies.
+    #[inline]
     pub fn get(&self, listener: &ListenerName) -> &HeaderValue {
         let mut mark = self.first.get_or_init(|| self.new_mark(listener));
         while mark.listener != *listener {

@@ -79,6 +79,7 @@ impl Pressure {
         self.memory.0 | self.workers.0 == 0
     }
 
+    #[inline]
     pub fn is_out_of_memory(self) -> bool {
         self.memory == PressureStep::EVERYTHING
     }

@@ -593,14 +593,17 @@ impl Snapshot {
 
     /// Returns the authentication providers that routes may use, that is, all except those only for
     /// operators of the admin API.
+    #[inline]
     pub fn route_providers(&self) -> &[Arc<LiveProvider>] {
         route_providers(&self.providers)
     }
 
+    #[inline]
     pub fn routing_table(&self) -> &RoutingTable {
         &self.gateway.routes
     }
 
+    #[inline]
     pub fn live_route(&self, route: &Route) -> &Arc<LiveRoute> {
         &self.routes[self.gateway.routes.position(route)]
     }
@@ -680,6 +683,7 @@ pub fn differing<'a, T>(
 
 /// Returns the authentication providers without those that are only for operators of the admin API,
 /// which come last in `all`.
+#[inline]
 fn route_providers(all: &[Arc<LiveProvider>]) -> &[Arc<LiveProvider>] {
     &all[..all.partition_point(|live| !live.provider.is_only_for_operators())]
 }

@@ -46,6 +46,7 @@ impl AddedHeaders<'_> {
 
     /// Writes the headers that shoal adds to a forwarded request, except `Host`, as HTTP/1.1 header
     /// lines.
+    #[inline]
     pub(crate) fn write_lines(&self, out: &mut Vec<u8>) {
         if let Some((address, scheme)) = self.caller {
             write_line(b"x-forwarded-for: ", address, out);

@@ -47,6 +47,7 @@ pub enum Scheme {
 }
 
 impl Scheme {
+    #[inline]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -106,6 +107,7 @@ impl RequestOrigin {
     /// Finds the caller of a request by following the forwarded addresses back from the
     /// connection's peer to the first untrusted one. Headers are read only if the peer is a trusted
     /// proxy.
+    #[inline]
     pub fn determine(connected: ConnectionFacts, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
         let hop = connected.proxied.unwrap_or(connected.peer).to_canonical();
         let scheme = if connected.tls {
@@ -210,6 +212,7 @@ impl RequestOrigin {
     }
 
     /// Whether a trusted proxy sent the request.
+    #[inline]
     pub fn is_from_trusted_proxy(&self) -> bool {
         self.hop_trusted
     }
@@ -322,6 +325,7 @@ impl RequestOrigin {
 /// An IP address as a string on the stack, with room for the longest address.
 pub type AddressText = HeaderText<48>;
 
+#[inline]
 pub fn address_text(address: IpAddr) -> AddressText {
     let mut text = HeaderText::new();
     text.push_address(address);
@@ -386,12 +390,14 @@ fn nearest<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     Some(line[start..].trim_ascii())
 }
 
+#[inline]
 fn is_trusted(address: IpAddr, trusted: &[IpNet]) -> bool {
     trusted.iter().any(|network| network.contains(&address))
 }
 
 /// The bytes by which a limit counts an address: all of an IPv4 address, and the /64 network of an
 /// IPv6 address, because a caller usually has at least that many.
+#[inline]
 pub fn address_key(address: IpAddr) -> [u8; 17] {
     let mut key = [0; 17];
 

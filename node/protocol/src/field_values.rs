@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 /// Rounds a duration up to whole seconds, so that a caller which waits that long is not refused
 /// again for coming early.
+#[inline]
 pub fn seconds_rounded_up(duration: Duration) -> u64 {
     duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
 }

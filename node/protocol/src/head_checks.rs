@@ -168,6 +168,7 @@ impl CheckedHead {
         str::from_utf8(self.host_bytes()).expect("a host in normal form is ASCII")
     }
 
+    #[inline]
     pub fn host_bytes(&self) -> &[u8] {
         self.authority
             .as_ref()
@@ -192,11 +193,13 @@ impl CheckedHead {
     }
 
     /// Whether the request has a header such as `X-Forwarded-For`.
+    #[inline]
     pub fn has_forwarded_headers(&self) -> bool {
         self.fields.contains(FieldKind::Origin)
     }
 
     /// Whether the request carries `CDN-Loop`, so a gateway has forwarded it before.
+    #[inline]
     pub fn was_forwarded(&self) -> bool {
         self.fields.contains(FieldKind::CdnLoop)
     }
@@ -272,6 +275,7 @@ pub fn clean_trailers(trailers: &mut HeaderMap) {
 const FIELD_OVERHEAD: usize = 4;
 
 /// Returns the length of the target in bytes.
+#[inline]
 fn check_target(parts: &Parts, bounds: &ListenerBounds) -> Result<usize, RequestHeadError> {
     let uri = &parts.uri;
     let path = uri.path_and_query().map_or(0, |path| path.as_str().len());
@@ -296,12 +300,14 @@ fn check_target(parts: &Parts, bounds: &ListenerBounds) -> Result<usize, Request
     }
 }
 
+#[inline]
 fn extended_connect(parts: &Parts) -> Option<Upgrade> {
     let ExtendedConnect(protocol) = parts.extensions.get()?;
     (parts.method == Method::CONNECT && protocol.as_str() == "websocket")
         .then_some(Upgrade::WebSocket)
 }
 
+#[inline]
 fn is_padded(value: &[u8]) -> bool {
     let blank = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     blank(value.first()) || blank(value.last())
@@ -538,6 +544,7 @@ pub fn remove_untrusted_headers(
 ///
 /// `te` is kept only as `trailers`, and `Host` is kept. Cookies that HTTP/2 has split are joined
 /// again, because only HTTP/2 may split them (RFC 9113, section 8.2.3).
+#[inline]
 pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     if head.fields.has_hop_by_hop() {
         strip_connection(headers, &head.fields);
@@ -605,6 +612,7 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
 /// to the caller.
 ///
 /// End-to-end headers stay, also if the endpoint's `Connection` names them.
+#[inline]
 pub fn strip_response(headers: &mut HeaderMap) {
     let mut fields = FieldSet::default();
     for name in headers.keys() {

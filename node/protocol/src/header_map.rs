@@ -13,6 +13,7 @@ thread_local! {
 
 /// An empty map with room for `count` names, in the memory that [`recycle`] has kept if there is
 /// any.
+#[inline]
 pub fn with_capacity(count: usize) -> HeaderMap {
     SPARE
         .take()
@@ -21,6 +22,7 @@ pub fn with_capacity(count: usize) -> HeaderMap {
 }
 
 /// Keeps the memory of a header map for the next one on this thread.
+#[inline]
 pub fn recycle(mut headers: HeaderMap) {
     if headers.capacity() <= SPARE_MAX {
         headers.clear();

@@ -24,6 +24,7 @@ pub fn declared_length(headers: &HeaderMap) -> Option<u64> {
 
 /// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the
 /// configuration may have added some.
+#[inline]
 pub fn remove_connection_headers(headers: &mut HeaderMap) {
     remove_all(headers, |name| {
         matches!(
@@ -35,6 +36,7 @@ pub fn remove_connection_headers(headers: &mut HeaderMap) {
 
 /// Marks a value that never comes again, so that it takes no place in the compression table and
 /// evicts no other field.
+#[inline]
 pub fn keep_out_of_table(value: Option<&mut http::HeaderValue>) {
     if let Some(value) = value {
         value.set_sensitive(true);

@@ -89,6 +89,7 @@ impl Body for IncomingBody {
         }
     }
 
+    #[inline]
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
@@ -100,6 +101,7 @@ impl Body for IncomingBody {
         }
     }
 
+    #[inline]
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
@@ -142,6 +144,7 @@ impl InterimResponses {
 
     /// Registers the task to be woken by the next interim response. Must be called before the first
     /// [`InterimResponses::take`].
+    #[inline]
     pub fn register(&self, cx: &Context<'_>) {
         self.waker.register(cx.waker());
     }

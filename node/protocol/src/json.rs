@@ -6,6 +6,7 @@
 
 /// Writes a string with its quotes. It is cut after `max` bytes and then ends with `…`. Bytes that
 /// are not UTF-8 become U+FFFD.
+#[inline]
 pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
     out.push(b'"');
     match truncate(text, max) {
@@ -22,6 +23,7 @@ pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
 
 /// Returns the first `max` bytes of a longer text, or a few less so that no character is cut in
 /// half.
+#[inline]
 fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
     if text.len() <= max {
         return None;
@@ -36,6 +38,7 @@ fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
 }
 
 /// Whether a byte is copied into a JSON string as it is: printable ASCII except `"` and `\`.
+#[inline]
 const fn is_plain_byte(byte: u8) -> bool {
     (byte.wrapping_sub(b' ') <= b'~' - b' ') & (byte != b'"') & (byte != b'\\')
 }
@@ -54,6 +57,7 @@ const PLAIN: [bool; 256] = {
 
 /// Whether a string needs no JSON escapes. Most need none, and testing many bytes at once shows
 /// that sooner.
+#[inline]
 pub fn is_plain(text: &[u8]) -> bool {
     if let Some(last) = text.last_chunk() {
         return text.as_chunks().0.iter().all(is_plain_block) && is_plain_block(last);
@@ -140,6 +144,7 @@ fn write_unicode_escape(out: &mut Vec<u8>, code: u32) {
     out.extend([12, 8, 4, 0].map(|shift| DIGITS[(code >> shift & 15) as usize]));
 }
 
+#[inline]
 pub fn write_number(out: &mut Vec<u8>, number: u64) {
     if number < 10 {
         return out.push(b'0' + number as u8);
@@ -148,6 +153,7 @@ pub fn write_number(out: &mut Vec<u8>, number: u64) {
 }
 
 /// The digits of a number. The longest is 18446744073709551615.
+#[inline]
 pub fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
     let mut start = room.len();
     loop {

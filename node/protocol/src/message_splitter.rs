@@ -92,6 +92,7 @@ impl From<MalformedMessage> for io::Error {
 
 impl MessageSplitter {
     /// Called when hyper has parsed a head.
+    #[inline]
     pub fn set_body_length(&mut self, length: BodyLength) {
         *self = match length {
             BodyLength::Known(0) => Self::Between,
@@ -103,16 +104,19 @@ impl MessageSplitter {
 
     /// Whether the connection is between two requests, so that the next byte may be the first of a
     /// request line.
+    #[inline]
     pub fn is_between(&self) -> bool {
         matches!(self, Self::Between)
     }
 
     /// Whether bytes of a request head have arrived, and hyper has not parsed that head yet.
+    #[inline]
     pub fn is_in_head(&self) -> bool {
         matches!(self, Self::Head(_) | Self::Complete)
     }
 
     /// Returns how many of these bytes belong to the current message, so that hyper may read them.
+    #[inline]
     pub fn take_message_bytes(&mut self, bytes: &[u8]) -> Result<usize, MalformedMessage> {
         match self {
             Self::Between => {
@@ -148,6 +152,7 @@ impl MessageSplitter {
         }
     }
 
+    #[inline]
     fn take_head_bytes(&mut self, before: LineEnd, bytes: &[u8]) -> usize {
         let end = head_end(before, bytes);
         *self = if end.is_some() {
@@ -170,6 +175,7 @@ fn line_end(before: LineEnd, bytes: &[u8]) -> LineEnd {
 }
 
 /// Returns the end of the first empty line. As in hyper, a line may end with a bare line feed.
+#[inline]
 fn head_end(before: LineEnd, bytes: &[u8]) -> Option<usize> {
     match (before, bytes) {
         (LineEnd::Lf | LineEnd::LfCr, [b'\n', ..]) => return Some(1),

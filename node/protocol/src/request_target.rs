@@ -67,6 +67,7 @@ impl<'a> NormalPath<'a> {
 
     /// Returns the form of the path that routes and rate limits are matched against, with needless
     /// escapes decoded.
+    #[inline]
     pub fn match_text(&self) -> &str {
         self.unescaped.as_deref().unwrap_or(&self.text)
     }
@@ -157,6 +158,7 @@ impl Error for TargetError {}
 ///
 /// The result is never longer than a path that is valid by RFC 3986. Each byte that a URI may not
 /// contain grows to three.
+#[inline]
 pub fn normalise(path: &str) -> Result<NormalPath<'_>, TargetError> {
     match scan_normal(path.as_bytes()) {
         Some(semicolon) => Ok(NormalPath {

@@ -146,6 +146,7 @@ impl AccessLog {
 
     /// Buffers a request's access log line. The calling code must have checked that the policy
     /// selects the request for logging.
+    #[inline]
     pub fn write(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>) {
         SCRATCH.with_borrow_mut(|scratch| {
             let home = *scratch
@@ -226,6 +227,7 @@ impl AccessLog {
 
     /// Appends a line to the buffer with the index `home`, and returns whether there was room.
     /// Other threads hold that buffer's lock only briefly, to add a line or to swap the buffer.
+    #[inline]
     fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
         let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
         let before = buffer.len();

@@ -88,6 +88,7 @@ impl Histogram {
         }
     }
 
+    #[inline]
     pub fn record(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let bucket = self.bounds.partition_point(|bound| *bound < nanos);

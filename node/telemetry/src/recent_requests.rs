@@ -77,6 +77,7 @@ pub struct RequestOutcome {
 impl RequestKind {
     /// Returns why a request is kept in the list of recent requests, or `None` if it is not.
     /// `random_bits` is random.
+    #[inline]
     pub fn new(
         outcome: &RequestOutcome,
         settings: &RecentRequestsConfig,

@@ -30,6 +30,7 @@ struct UuidText([u8; 36]);
 
 impl RequestId {
     /// Uses the id of a trusted proxy, or else creates one.
+    #[inline]
     pub fn from_headers(
         headers: &HeaderMap,
         trusted: bool,
@@ -56,6 +57,7 @@ impl RequestId {
 
     /// Creates a request id, a UUID of version 7, from the time and the random bits in `random_bits`. A
     /// time before 1970 counts as 1970.
+    #[inline]
     pub fn new(wall: SystemTime, random_bits: [u64; 2]) -> Self {
         let millis = unix_time(wall).as_millis() as u64;
         let high = millis << 16 | 0x7000 | random_bits[0] & 0x0fff;
@@ -88,6 +90,7 @@ impl RequestId {
         }
     }
 
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             RequestIdValue::Created(UuidText(text)) => text,
@@ -95,10 +98,12 @@ impl RequestId {
         }
     }
 
+    #[inline]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("an id is ASCII")
     }
 
+    #[inline]
     pub fn header(&self) -> HeaderValue {
         match &self.0 {
             RequestIdValue::Created(UuidText(text)) => {

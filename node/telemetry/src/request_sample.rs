@@ -77,6 +77,7 @@ impl RequestSample {
 
     /// Adds a request to the traffic sample; to be called for each one that `draw` has chosen.
     /// `None` keeps nothing, but still counts towards lowering the sampling rates.
+    #[inline]
     pub fn add(
         &self,
         slot: SampleSlot,
@@ -142,12 +143,14 @@ impl RequestSample {
         kept.forget_while(|_, oldest| is_too_old(oldest, now));
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, KeptRequests> {
         lock(&self.kept)
     }
 }
 
 impl KeptRequests {
+    #[inline]
     fn grow(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.forget_while(|kept, _| kept.requests.len() > REQUESTS_MAX || kept.bytes > BYTES_MAX);
@@ -163,6 +166,7 @@ impl KeptRequests {
     }
 }
 
+#[inline]
 fn mask(level: u32) -> u32 {
     (1 << level) - 1
 }

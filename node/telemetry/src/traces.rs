@@ -41,6 +41,7 @@ pub struct SpanId([u8; 8]);
 impl Trace {
     /// Continues the caller's trace, or begins one. The numbers are random: one for the span, and
     /// two for a trace that begins here.
+    #[inline]
     pub fn from_headers(headers: &HeaderMap, span: u64, trace: [u64; 2]) -> Self {
         let (span_id, has_headers) = (SpanId::new(span), has_trace_headers(headers));
         match if has_headers {
@@ -65,6 +66,7 @@ impl Trace {
 
     /// Returns a random number that is always the same for this request. All sampling decides by
     /// it, so that the requests that are traced are also those that are logged and remembered.
+    #[inline]
     pub fn sampling_bits(&self) -> u64 {
         // Spreads the ids of the chosen requests over the whole range, too.
         u64::from_be_bytes(self.span_id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -92,6 +94,7 @@ impl Trace {
 
 /// Whether a request has any trace header. Most have none, and one pass over the headers is quicker
 /// than a lookup for each name.
+#[inline]
 fn has_trace_headers(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| {
         matches!(
@@ -126,6 +129,7 @@ fn caller_ids(headers: &HeaderMap) -> Option<(TraceId, SpanId)> {
 }
 
 impl TraceId {
+    #[inline]
     pub fn new(random_bits: [u64; 2]) -> Self {
         let id = u128::from(random_bits[0]) << 64 | u128::from(random_bits[1]);
         Self(id.max(1).to_be_bytes())
@@ -135,6 +139,7 @@ impl TraceId {
         &self.0
     }
 
+    #[inline]
     pub fn text(&self) -> HexText<32> {
         let mut text = [0; 32];
         write_hex(&mut text, &self.0);
@@ -143,6 +148,7 @@ impl TraceId {
 }
 
 impl SpanId {
+    #[inline]
     pub fn new(random_bits: u64) -> Self {
         Self(random_bits.max(1).to_be_bytes())
     }
@@ -151,6 +157,7 @@ impl SpanId {
         &self.0
     }
 
+    #[inline]
     pub fn text(&self) -> HexText<16> {
         let mut text = [0; 16];
         write_hex(&mut text, &self.0);
@@ -223,6 +230,7 @@ impl<const N: usize> Deref for HexText<N> {
 /// Writes two hexadecimal digits into `text` for each byte, eight digits at a time. The length of
 /// `bytes` must be a multiple of four, and that of `text` twice as much. Each request id is written
 /// with this, and `hex` writes only two digits at a time.
+#[inline]
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
 

@@ -281,12 +281,14 @@ impl Hasher for AddressHasher {
         }
     }
 
+    #[inline]
     fn write_usize(&mut self, address: usize) {
         self.0 = (self.0 ^ address as u64)
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             .rotate_left(26);
     }
 
+    #[inline]
     fn finish(&self) -> u64 {
         self.0
     }

@@ -164,12 +164,14 @@ impl ConnectTarget {
         self.located(self.port).name()
     }
 
+    #[inline]
     fn is_socket(&self) -> bool {
         self.host.starts_with('/')
     }
 
     /// Returns the endpoint's name for the access log: its authority, or the path of its Unix
     /// socket.
+    #[inline]
     pub fn short_name(&self) -> Option<&str> {
         if self.is_socket() {
             Some(&self.host)

@@ -169,6 +169,7 @@ impl UpstreamH1 {
     ///
     /// Polled outside tokio's budget: a task that has used up its budget gets "pending" for every
     /// stream, and would take a closed connection, or one with unexpected bytes, for a usable one.
+    #[inline]
     pub(super) fn is_alive(&mut self, cx: &mut Context<'_>) -> bool {
         let mut byte = [0];
         pin!(unconstrained(poll_fn(
@@ -179,6 +180,7 @@ impl UpstreamH1 {
     }
 
     /// Whether the last exchange is complete, so that the next one can begin.
+    #[inline]
     pub(super) fn is_ready(&self) -> bool {
         self.persistent
             && self.sending.is_complete()
@@ -191,11 +193,13 @@ impl UpstreamH1 {
     /// The endpoint counts from the last byte that it sent. That time is unknown here if a caller
     /// reads its response slowly, so the time is counted from the request. After a long exchange, a
     /// new connection is opened.
+    #[inline]
     pub(super) fn is_closing(&self, tick: u32) -> bool {
         tick.wrapping_sub(self.taken_at) >= self.idle_max
     }
 
     /// Prepares the connection for the pool, where no task polls it.
+    #[inline]
     pub(super) fn set_idle(&mut self, tick: u32) {
         self.idle_since = tick;
         self.is_reused = true;
@@ -209,6 +213,7 @@ impl UpstreamH1 {
 
     /// Prepares a request. [`UpstreamH1::poll_head`] sends it and passes interim responses to
     /// `interims`.
+    #[inline]
     pub fn start_request(
         &mut self,
         head: &RequestHead<'_>,
@@ -242,6 +247,7 @@ impl UpstreamH1 {
 
     /// Sends the request and waits for the head of the response. Its body comes from
     /// [`UpstreamH1::poll_frame`].
+    #[inline]
     pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<()>, ExchangeError>> {
         self.sending.poll(&mut self.stream, cx);
         if let Some(upload) = self.sending.take_unsent() {
@@ -272,6 +278,7 @@ impl UpstreamH1 {
     }
 
     /// Returns the bytes that have arrived. Fails if the connection has to be closed.
+    #[inline]
     fn poll_arrival(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let arrived = read_buffer::poll_read(&mut self.stream, cx);
         if arrived.is_pending() && self.permit.poll_close(cx).is_ready() {
@@ -401,10 +408,12 @@ impl UpstreamH1 {
     }
 
     /// Whether the response is complete.
+    #[inline]
     pub fn is_ended(&self) -> bool {
         self.remaining.is_done()
     }
 
+    #[inline]
     pub fn size_hint(&self) -> SizeHint {
         self.remaining.size_hint()
     }

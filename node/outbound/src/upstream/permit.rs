@@ -73,6 +73,7 @@ impl PoolState {
     }
 
     /// Wakes one waiting request after a connection or a permit has been freed.
+    #[inline]
     pub(super) fn notify_freed(&self) {
         // With the fence in `add_waiter`: either the waiter is seen here, or it sees what was
         // freed.
@@ -104,6 +105,7 @@ impl PoolState {
 impl UpstreamPermit {
     /// Ready once the connection has to close. The task that polls the connection has to check this
     /// before it waits for anything else.
+    #[inline]
     pub fn poll_close(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.close_signal.waker.register(cx.waker());
         if self.close_signal.is_set.load(Acquire) {
@@ -128,6 +130,7 @@ impl UpstreamPermit {
     }
 
     /// Forgets the task that last polled the connection. Called when the connection becomes idle.
+    #[inline]
     pub(super) fn clear_waker(&self) {
         drop(self.close_signal.waker.take());
     }

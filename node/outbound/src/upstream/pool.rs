@@ -128,6 +128,7 @@ pub enum PooledConnection {
 
 impl PooledConnection {
     /// Whether the connection was open before this request came.
+    #[inline]
     pub fn is_reused(&self) -> bool {
         match self {
             Self::H1(connection) => connection.is_reused,
@@ -213,6 +214,7 @@ impl Upstream {
     /// Returns a connection that is already open: an idle one, or a stream of an HTTP/2 connection.
     /// For an endpoint that gets a PROXY header, use [`Upstream::lease_for`] instead of this
     /// function, `lease` or `lease_new`.
+    #[inline]
     pub fn lease_open(&self) -> Option<PooledConnection> {
         if self.prefers_h2() {
             self.take_stream().map(PooledConnection::H2)
@@ -235,6 +237,7 @@ impl Upstream {
         }
     }
 
+    #[inline]
     fn prefers_h2(&self) -> bool {
         self.target.protocol == EndpointProtocol::H2 || self.speaks_h2.load(Relaxed)
     }
@@ -347,6 +350,7 @@ impl Upstream {
     /// Returns the idle connection that was returned last, because the endpoint is least likely to
     /// have closed it. Connections that exceed our idle timeout or the endpoint's are skipped, even
     /// if the pool's actor has not closed them yet.
+    #[inline]
     fn take_idle(&self) -> Option<Box<UpstreamH1>> {
         self.take_from(self.idle_lists.own()).or_else(|| {
             self.idle_lists
@@ -355,6 +359,7 @@ impl Upstream {
         })
     }
 
+    #[inline]
     fn take_from(&self, list: &Mutex<IdleList>) -> Option<Box<UpstreamH1>> {
         let now = self.tick.load(Relaxed);
         let idle_max = self.bounds.idle_ticks.load(Relaxed);
@@ -377,6 +382,7 @@ impl Upstream {
 
     /// Returns a connection to the pool after an exchange. If it cannot carry another request, it
     /// is closed.
+    #[inline]
     pub fn give_back(&self, mut connection: Box<UpstreamH1>) {
         if !connection.is_ready() || self.is_retired.load(Relaxed) {
             return;

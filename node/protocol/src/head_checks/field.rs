@@ -40,6 +40,7 @@ pub(super) enum FieldKind {
 
 impl FieldKind {
     /// Classifies a header by its name, which must be in lower case.
+    #[inline]
     pub(super) fn from_name(name: &str) -> Self {
         match (name.as_bytes()[0], name) {
             (b'h', "host") => Self::Host,
@@ -63,6 +64,7 @@ impl FieldKind {
         }
     }
 
+    #[inline]
     fn from_extension(name: &str) -> Self {
         match name {
             "x-real-ip" => Self::Origin,
@@ -73,6 +75,7 @@ impl FieldKind {
     }
 
     /// Whether HTTP/2 forbids this header (RFC 9113 8.2.2).
+    #[inline]
     pub(super) fn is_connection_specific(self) -> bool {
         matches!(
             self,
@@ -107,12 +110,14 @@ pub(super) struct FieldSet(u32);
 
 impl FieldSet {
     /// Adds a header kind, and returns whether the set already contained it.
+    #[inline]
     pub(super) fn insert(&mut self, field: FieldKind) -> bool {
         let before = self.contains(field);
         self.0 |= 1 << field as u8;
         before
     }
 
+    #[inline]
     pub(super) fn has_hop_by_hop(self) -> bool {
         const ALL: u32 = {
             let (mut all, mut at) = (0, 0);
@@ -126,6 +131,7 @@ impl FieldSet {
         self.0 & ALL != 0
     }
 
+    #[inline]
     pub(super) fn contains(self, field: FieldKind) -> bool {
         self.0 & (1 << field as u8) != 0
     }
@@ -134,6 +140,7 @@ impl FieldSet {
 /// Whether a name has only letters, digits and hyphens. CGI and its successors turn `-` into `_`,
 /// and PHP and others also `.` and further signs, so that some endpoints would read
 /// `Content_Length` or `Content.Length` as a length.
+#[inline]
 pub(super) fn is_plain(name: &str) -> bool {
     // Nearly all names are plain, so a loop without an early exit is faster.
     name.bytes()

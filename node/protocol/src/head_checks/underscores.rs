@@ -83,6 +83,7 @@ pub fn remove_underscored_duplicates(
 /// Removes the caller's headers in `names`, which only an external authorisation service may set,
 /// also if spelled with `_` or the like for `-`. Must be called after the caller is identified,
 /// because its credential may be in such a header.
+#[inline]
 pub fn remove_service_headers(headers: &mut HeaderMap, head: &CheckedHead, names: &[HeaderName]) {
     for name in names.iter() {
         headers.remove(name);

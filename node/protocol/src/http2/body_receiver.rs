@@ -72,6 +72,7 @@ impl BodyReceiver {
 
     /// Collects data for streams that are not being read. The connection calls this after it has
     /// read frames.
+    #[inline]
     pub fn buffer_received(&self) {
         lock(&self.open).retain(|stream| match stream.upgrade() {
             Some(stream) => lock(&stream.state).collect(),
@@ -80,6 +81,7 @@ impl BodyReceiver {
     }
 
     /// Whether streams may have been limited by their windows since the last call.
+    #[inline]
     pub fn take_window_limited(&self) -> bool {
         self.window_limited.load(Relaxed) && self.window_limited.swap(false, Relaxed)
     }

@@ -32,6 +32,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
+    #[inline]
     pub fn read(header: &[u8; HEADER]) -> Self {
         let [high, middle, low, kind, flags, stream @ ..] = *header;
         let length = u32::from_be_bytes([0, high, middle, low]);

@@ -48,16 +48,19 @@ impl GatheredWrites {
     }
 
     /// Writes out the buffered bytes. Must be called after each poll of the codec.
+    #[inline]
     pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.lock().poll_send(cx)
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, Gathered> {
         lock(&self.0)
     }
 }
 
 impl Gathered {
+    #[inline]
     fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.bytes.len() {
             self.is_unflushed = true;
@@ -75,6 +78,7 @@ impl Gathered {
         Poll::Ready(Ok(()))
     }
 
+    #[inline]
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_out(cx))?;
         if self.is_unflushed {
@@ -88,6 +92,7 @@ impl Gathered {
 }
 
 impl AsyncRead for GatheredWrites {
+    #[inline]
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -106,6 +111,7 @@ impl AsyncWrite for GatheredWrites {
         self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
 
+    #[inline]
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -142,10 +148,12 @@ impl AsyncWrite for GatheredWrites {
         Poll::Ready(Ok(total))
     }
 
+    #[inline]
     fn is_write_vectored(&self) -> bool {
         true
     }
 
+    #[inline]
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut this = self.lock();
         if this.is_blocked {

@@ -68,6 +68,7 @@ type NormalHost = (usize, Option<u16>);
 
 /// Fast path for a host that is already in normal form: returns the length of its name and its
 /// port. After `None`, use [`parse_host`].
+#[inline]
 pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
     // Most requests ask for the host of the one before, and comparing costs a tenth of scanning.
     thread_local!(

@@ -47,6 +47,7 @@ pub(super) static PATH_BYTES: [PathByte; 256] = {
 
 /// Checks that a path is in normal form and has no escape. If so, returns whether it contains a
 /// semicolon; otherwise `None`.
+#[inline]
 pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
     if path.first() != Some(&b'/') {
         return None;
@@ -72,6 +73,7 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
 }
 
 /// Whether the text up to the next delimiter is `.` or `..`.
+#[inline]
 fn begins_with_dots(rest: &[u8]) -> bool {
     let dots = rest
         .iter()

@@ -12,6 +12,7 @@ use std::{borrow::Cow, sync::Arc};
 /// gateway.
 ///
 /// A query without such characters takes one scan and no allocation.
+#[inline]
 pub fn escape_query(raw: &str) -> Cow<'_, str> {
     let stays = |byte: u8| ALLOWED[usize::from(byte)];
     let Some(first) = raw.bytes().position(|byte| !stays(byte)) else {

@@ -58,6 +58,7 @@ impl AttemptOutcome {
 }
 
 /// Appends the `attempts` field to a JSON log line, or nothing if there are no attempts.
+#[inline]
 pub(super) fn encode(attempts: &[AttemptRecord], out: &mut Vec<u8>) {
     for (number, attempt) in attempts.iter().enumerate() {
         field(

@@ -267,6 +267,7 @@ impl AccessLogPolicy {
 
     /// Whether to log a request. A request that the node has refused counts as an error whatever
     /// its status, which is always 200 for gRPC.
+    #[inline]
     pub fn wants(&self, status: StatusCode, refused: bool, random_bits: u64) -> bool {
         let share = if status.as_u16() < 400 && !refused {
             self.success
@@ -298,6 +299,7 @@ impl AccessLogPolicy {
     }
 
     /// Appends a request's access log line in the default JSON format, and a line feed.
+    #[inline]
     pub(super) fn encode(&self, line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
         encode_request(line, self.shown_host_of(line), &self.origin, out);
         encode_notes(line, out);
@@ -330,6 +332,7 @@ impl AccessLogPolicy {
         &self.origin
     }
 
+    #[inline]
     pub(super) fn shown_host_of<'a>(&self, line: &AccessLogLine<'a>) -> Option<&'a str> {
         line.host.map(|host| self.shown_host(host))
     }
@@ -338,6 +341,7 @@ impl AccessLogPolicy {
         &self.revision
     }
 
+    #[inline]
     pub(crate) fn shown_host<'a>(&self, host: &'a str) -> &'a str {
         if self.host { host } else { REDACTED }
     }
@@ -377,6 +381,7 @@ impl AccessLogPolicy {
     }
 
     /// Returns the caller's JWT claims that are configured to be logged, with their values.
+    #[inline]
     pub(crate) fn shown_claims<'a>(
         &'a self,
         identity: Option<&'a Identity>,
@@ -418,6 +423,7 @@ impl AccessLogPolicy {
         out.extend_from_slice(b"}\n");
     }
 
+    #[inline]
     pub(super) fn claims(&self, identity: Option<&Identity>, out: &mut Vec<u8>) {
         let mut separator: &[u8] = b",\"claims\":{";
         for (name, value) in self.shown_claims(identity) {
@@ -433,6 +439,7 @@ impl AccessLogPolicy {
         }
     }
 
+    #[inline]
     pub(super) fn headers(&self, headers: &HeaderMap, out: &mut Vec<u8>) {
         let mut separator: &[u8] = b",\"headers\":{";
         for shown in &self.headers {
@@ -581,6 +588,7 @@ impl SamplingRate {
     }
 }
 
+#[inline]
 pub(crate) fn level(status: StatusCode) -> &'static str {
     match status.as_u16() {
         ..400 => "info",
@@ -589,6 +597,7 @@ pub(crate) fn level(status: StatusCode) -> &'static str {
     }
 }
 
+#[inline]
 pub(super) fn field(out: &mut Vec<u8>, key: &[u8], value: &str) {
     out.extend_from_slice(key);
     json::write_string(out, value.as_bytes(), FIELD_MAX);
@@ -596,24 +605,28 @@ pub(super) fn field(out: &mut Vec<u8>, key: &[u8], value: &str) {
 
 /// Appends a JSON field with a value that shoal has written itself, and that needs no escapes. The
 /// opening quote is part of `key`.
+#[inline]
 fn unescaped(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.extend_from_slice(key);
     out.extend_from_slice(value);
     out.push(b'"');
 }
 
+#[inline]
 pub(super) fn optional(out: &mut Vec<u8>, key: &[u8], value: Option<&str>) {
     if let Some(value) = value {
         field(out, key, value);
     }
 }
 
+#[inline]
 pub(super) fn count(out: &mut Vec<u8>, key: &[u8], value: u64) {
     out.extend_from_slice(key);
     json::write_number(out, value);
 }
 
 /// Appends milliseconds with three decimals.
+#[inline]
 pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
     let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     count(out, key, micros / 1000);
@@ -623,6 +636,7 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
 
 /// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`.
 /// Times before 1970 become 1970.
+#[inline]
 pub fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
     let time = utc(wall);
     let mut text = *b"0000-00-00T00:00:00.000Z";
@@ -637,6 +651,7 @@ pub fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
 }
 
 /// Returns the date and time in UTC, from 1970 to the end of 9999.
+#[inline]
 pub(super) fn utc(wall: SystemTime) -> DateTime {
     const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
     EPOCH.saturating_add(unix_time(wall))

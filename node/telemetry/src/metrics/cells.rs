@@ -75,6 +75,7 @@ impl MetricCell {
 }
 
 impl Counter {
+    #[inline]
     pub fn add(&self, count: u64) {
         self.0.add(0, count);
     }
@@ -95,10 +96,12 @@ impl Counter {
 }
 
 impl Gauge {
+    #[inline]
     pub fn add(&self, count: i64) {
         self.0.whole.add(0, count.cast_unsigned());
     }
 
+    #[inline]
     pub fn sub(&self, count: i64) {
         self.add(-count);
     }

@@ -83,6 +83,7 @@ impl MetricFamily {
 
 impl MetricKind {
     /// Number of lines of one series in the text format, which `max_series` bounds.
+    #[inline]
     pub fn weight(self) -> usize {
         match self {
             Self::Counter | Self::Gauge => 1,

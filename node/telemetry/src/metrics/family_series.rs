@@ -181,6 +181,7 @@ impl FamilySeries {
     }
 
     /// Returns the number of this metric family's series that are merged under `_other` now.
+    #[inline]
     pub(super) fn merged(&self) -> usize {
         lock(&self.series).beyond.len()
     }

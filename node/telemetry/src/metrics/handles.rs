@@ -216,6 +216,7 @@ impl RouteMetrics {
         &self.template
     }
 
+    #[inline]
     pub fn record(&self, request: CompletedRequest<'_>) {
         let cells = self.cells();
         let method = method_index(request.method);
@@ -251,6 +252,7 @@ impl RouteMetrics {
         &self.cells().outcomes
     }
 
+    #[inline]
     fn cells(&self) -> &RouteCells {
         self.cells.get_or_init(|| {
             let cells = Arc::new(RouteCells {
@@ -322,6 +324,7 @@ impl UnroutedMetrics {
     }
 }
 
+#[inline]
 fn method_index(method: &Method) -> usize {
     match *method {
         Method::GET => 0,
@@ -337,6 +340,7 @@ fn method_index(method: &Method) -> usize {
 
 /// Returns the index of a status class. A status above 599 counts as `5xx`, because it is not a
 /// success.
+#[inline]
 fn class_index(status: StatusCode) -> usize {
     usize::from(status.as_u16() / 100 - 1).min(4)
 }
@@ -367,6 +371,7 @@ impl ResponseCounters {
         Self(CLASSES.map(|class| metrics.counter(&SERVICE_RESPONSES, &[service, class])))
     }
 
+    #[inline]
     fn count(&self, status: StatusCode) {
         self.0[class_index(status)].add(1);
     }
@@ -432,6 +437,7 @@ impl ServiceMetrics {
     }
 
     /// Counts a response to a caller.
+    #[inline]
     pub fn count_response(&self, status: StatusCode) {
         self.cells().responses.count(status);
     }
@@ -549,6 +555,7 @@ impl ProviderMetrics {
         }
     }
 
+    #[inline]
     pub fn count_result(&self, result: &'static str) {
         self.results.add(result, || {
             self.metrics

@@ -65,6 +65,7 @@ struct Polls {
 }
 
 impl Polls {
+    #[inline]
     fn note_success(&self, path: &str) {
         self.served.store(whole_hash(path), Relaxed);
         self.count.store(0, Relaxed);
@@ -83,6 +84,7 @@ impl Polls {
     }
 }
 
+#[inline]
 fn whole_hash(path: &str) -> u32 {
     stable_hash(&[path.as_bytes()]) as u32
 }
@@ -223,12 +225,14 @@ impl OutcomeCounter {
         self.columns.get(Outcome::Served as usize)
     }
 
+    #[inline]
     pub(super) fn end_run(&self) {
         if self.failed_in_a_row() > 0 {
             self.failed_in_a_row.store(0, Relaxed);
         }
     }
 
+    #[inline]
     fn take_sample(&self, column: usize) -> bool {
         self.samples[column]
             .try_update(Relaxed, Relaxed, |taken| {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub struct KnownPaths([AtomicU64; 8]);
 
 impl KnownPaths {
+    #[inline]
     pub(super) fn add(&self, kind: u64) {
         let (word, bits) = self.place_of(kind);
         word.fetch_or(bits, Relaxed);
@@ -32,6 +33,7 @@ impl KnownPaths {
     }
 
     /// Returns the word and its bits that stand for a kind of path.
+    #[inline]
     fn place_of(&self, kind: u64) -> (&AtomicU64, u64) {
         let bits = 1 << (kind >> 8 & 63) | 1 << (kind >> 16 & 63);
         (&self.0[kind as usize % self.0.len()], bits)
@@ -40,6 +42,7 @@ impl KnownPaths {
 
 /// Hashes the first segment and the extension of a path. Final digits are left out, because ids
 /// differ between requests.
+#[inline]
 pub(super) fn kind_of(path: &str) -> u64 {
     let segment = path.split('/').nth(1).unwrap_or_default();
     let extension = path

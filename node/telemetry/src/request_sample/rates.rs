@@ -70,6 +70,7 @@ impl SamplingRates {
     /// Adds the `cost` of a sampled request to the sampling debts of the node and the route:
     /// counters that lower the sampling rates as they grow. Returns the route's new level: at level
     /// `n`, one in 2ⁿ requests is sampled.
+    #[inline]
     pub(super) fn charge(&mut self, slot: SampleSlot, cost: u32) -> u32 {
         // A route that is drawn in spite of the node's level is probably busy. Its own level takes
         // over, so that the node's can fall.
@@ -86,6 +87,7 @@ impl SamplingRates {
 
     /// Returns the least sampling level that applies to all routes. At level `n`, one in 2ⁿ
     /// requests is sampled.
+    #[inline]
     pub(super) fn node_level(&self) -> u32 {
         self.node_debt.saturating_sub(NODE_DEBT_TOLERATED) / NODE_STEP
     }

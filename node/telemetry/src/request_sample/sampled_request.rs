@@ -92,6 +92,7 @@ pub struct KeptHeaders(Vec<u8>);
 impl SampledRequest {
     /// Estimates the sampled request's memory in bytes. An identity counts in full, although
     /// requests may share it.
+    #[inline]
     pub(super) fn size(&self) -> usize {
         let answer = |(_, answer): &(_, ProviderAnswer)| match answer {
             ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => {
@@ -128,6 +129,7 @@ impl SampledRequest {
     }
 }
 
+#[inline]
 fn identity_size(identity: &Identity) -> usize {
     let names: usize = identity
         .scopes
@@ -193,6 +195,7 @@ impl HiddenMatch {
 
 impl KeptHeaders {
     /// Copies headers for the sample. A value of `None` keeps only the header's name.
+    #[inline]
     pub fn new<'a>(headers: &[(&'a HeaderName, Option<&'a [u8]>)]) -> Self {
         let size = headers
             .iter()
@@ -211,6 +214,7 @@ impl KeptHeaders {
         Self(text)
     }
 
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.0
             .split(|byte| *byte == b'\n')

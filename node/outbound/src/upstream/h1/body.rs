@@ -47,6 +47,7 @@ impl fmt::Display for BodyError {
 impl Error for BodyError {}
 
 impl BodyDecoder {
+    #[inline]
     pub(super) fn length(length: u64) -> Self {
         if length == 0 {
             Self::Done
@@ -66,10 +67,12 @@ impl BodyDecoder {
         })
     }
 
+    #[inline]
     pub(super) fn is_done(&self) -> bool {
         matches!(self, Self::Done)
     }
 
+    #[inline]
     pub(super) fn size_hint(&self) -> SizeHint {
         match self {
             Self::Done => SizeHint::with_exact(0),

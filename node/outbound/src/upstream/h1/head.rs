@@ -62,6 +62,7 @@ pub(super) struct ResponseExpectation {
 }
 
 impl RequestHead<'_> {
+    #[inline]
     pub(super) fn response_expectation(&self) -> ResponseExpectation {
         ResponseExpectation {
             head_only: *self.method == Method::HEAD,
@@ -71,6 +72,7 @@ impl RequestHead<'_> {
 
     /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for
     /// methods that expect a body (RFC 9110, section 8.6), or if the caller has sent that header.
+    #[inline]
     pub(super) fn framing(&self, length: Option<u64>) -> Framing {
         let expects_body = matches!(*self.method, Method::POST | Method::PUT | Method::PATCH);
         match length {
@@ -220,6 +222,7 @@ impl BodyLengthFields {
     /// Notes what one response header says about the body's length or the connection, and returns
     /// whether to keep the header. Those that concern only this connection would be removed from
     /// the response anyway.
+    #[inline]
     fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<bool, ResponseHeadError> {
         match name.as_str() {
             "content-length" => {
@@ -258,6 +261,7 @@ impl BodyLengthFields {
     }
 }
 
+#[inline]
 fn read_length(value: &[u8]) -> Option<u64> {
     if value.is_empty() {
         return None;
@@ -273,6 +277,7 @@ fn read_length(value: &[u8]) -> Option<u64> {
 
 /// Parses a header name. The names that many responses have are recognised as they are usually
 /// written, which saves changing them to lower case.
+#[inline]
 fn field_name(written: &str) -> Option<HeaderName> {
     match written {
         "Date" | "date" => Some(header::DATE),

@@ -28,6 +28,7 @@ thread_local! {
 }
 
 /// Returns the bytes that have arrived; none if the endpoint has closed its side.
+#[inline]
 pub(super) fn poll_read(stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
     BUFFER.with_borrow_mut(|buffer| {
         buffer.clear();
@@ -44,6 +45,7 @@ pub(super) fn poll_read(stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io
     })
 }
 
+#[inline]
 fn copy(bytes: &[u8]) -> Bytes {
     PIECE.with_borrow_mut(|piece| {
         // All of it is free only if the last piece has been dropped.

@@ -59,6 +59,7 @@ enum WriteStep {
 impl RequestWriter {
     /// Prepares a request for writing. Returns whether it authenticates its connection, as with
     /// NTLM.
+    #[inline]
     pub(super) fn begin(&mut self, head: &RequestHead<'_>, upload: UploadBody) -> bool {
         let framing = head.framing(upload.size_hint().exact());
         self.front.clear();
@@ -78,10 +79,12 @@ impl RequestWriter {
         signs_in
     }
 
+    #[inline]
     pub(super) fn is_complete(&self) -> bool {
         matches!(self.step, WriteStep::Complete)
     }
 
+    #[inline]
     pub(super) fn is_under_way(&self) -> bool {
         !matches!(
             self.step,
@@ -105,6 +108,7 @@ impl RequestWriter {
     }
 
     /// Returns the body if writing failed before any byte was written.
+    #[inline]
     pub(super) fn take_unsent(&mut self) -> Option<UploadBody> {
         if self.has_written || !matches!(self.step, WriteStep::Failed(_)) {
             return None;
@@ -115,6 +119,7 @@ impl RequestWriter {
     }
 
     /// Whether the caller did not complete the body.
+    #[inline]
     pub(super) fn is_cut_short(&self) -> bool {
         matches!(self.step, WriteStep::CutShort(_))
     }
@@ -126,6 +131,7 @@ impl RequestWriter {
         }
     }
 
+    #[inline]
     fn poll_steps(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match self.step {
@@ -224,6 +230,7 @@ impl RequestWriter {
 
     /// Writes the buffered bytes of the request (head, body data and chunk framing) to the
     /// connection until none are left.
+    #[inline]
     fn poll_drain(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.front.len() || !self.piece.is_empty() || !self.tail.is_empty() {
             let front = &self.front[self.written..];
@@ -254,6 +261,7 @@ impl RequestWriter {
         Poll::Ready(Ok(()))
     }
 
+    #[inline]
     fn advance(&mut self, written: usize) {
         let from_front = written.min(self.front.len() - self.written);
         self.written += from_front;

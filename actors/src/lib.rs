@@ -40,6 +40,16 @@
 //! Each top-level module imports only those listed before it: `runtime`, `limiter`, `service`,
 //! `pool_controller`. `credentials` and `overload` have no actor of their own and import none of
 //! these four.
+//!
+//! Invariants:
+//!
+//! - An imported key has one id, because its lookup key never changes; a pepper only encrypts that
+//!   (`credentials/api_keys/lookup_keys.rs`). An import writes only the file's group of a key's
+//!   terms.
+//! - Quota usage is counted for each run of a node, and a jump of the clock only shelves it
+//!   (`limiter/quota_windows.rs`).
+//! - Gossip never overrides a node's own observations of an endpoint.
+//! - Only `service/choice.rs` chooses among the services of a route.
 
 pub mod credentials;
 pub mod limiter;

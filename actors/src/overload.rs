@@ -6,7 +6,7 @@
 //! which detects overload and estimates the service's capacity. `shedding` then selects the
 //! requests to refuse. The decision is sent to all nodes, which apply it to their requests. A node
 //! that receives no decision makes its own, starting from the last one (`region`). The node's
-//! `membership/load_task.rs` sends the reports and the decisions.
+//! `node/membership/src/load_task.rs` sends the reports and the decisions.
 
 mod baseline;
 mod controller;

@@ -7,7 +7,7 @@
 //! changes reach all nodes.
 //!
 //! Each region's representatives (its nodes with links to other regions) relay strikes between
-//! regions. The node's `membership/ban_task.rs` sends the messages.
+//! regions. The node's `node/membership/src/ban_task.rs` sends the messages.
 
 mod counts;
 mod strike_exchange;

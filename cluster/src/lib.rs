@@ -4,6 +4,26 @@
 //! A node uses the clock, random numbers, sockets, DNS, blocking work and the disk only through
 //! that trait. `node/real_world/src/lib.rs` has the real implementation. `simulations` has a
 //! simulated one, in which a random seed determines how the network and the clock behave.
+//!
+//! Invariants:
+//!
+//! - chitchat (the gossip library) gets only what `gossip/gossip_validator.rs` has checked, and
+//!   frames are decoded only in `proto`.
+//! - A peer's name comes from its certificate, except on loopback with `--insecure-dev`.
+//! - A record is never removed because another node lacks it, and no merge undoes a deletion.
+//!   Restoring a whole cluster from an earlier backup does.
+//! - A jump of the clock removes no record: its time counts only after it has run evenly for days,
+//!   or as far as the timestamps of records confirm it (`replica/retention.rs`).
+//! - Only `store/migrate.rs` knows how earlier releases have stored something. A new format gets
+//!   the next number, and a step there.
+//! - The keyring carries rotations and lock-outs, and is merged between direct peers only
+//!   (`keyring/history.rs`).
+//! - A node that needs the records is never made ready without them by a timeout (`first_sync.rs`).
+//!   Their age survives restarts and pauses, and passes to new nodes with them (`freshness.rs`).
+//! - Each line of a node's log has a level and an area, and goes through `log!`, which drops a
+//!   filtered line after one atomic load (`log.rs`).
+//! - Retries use `backoff`. Only repeated quota reports and the polling of a cache in Redis double
+//!   their own waits.
 
 pub mod backoff;
 pub mod bans;

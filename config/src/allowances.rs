@@ -4,8 +4,8 @@
 //! Permission to apply a document must not imply permission to read the node's files, so a document
 //! gets only what `[config] allow` lists, and never the node's own secrets. `file/permission.rs`
 //! runs this check for every key of a document. The node also runs it for resources that no key
-//! names: the imports of `.proto` files (`live/grpc_methods.rs`), and the addresses that host names
-//! resolve to (`world/address_guard.rs`).
+//! names: the imports of `.proto` files (`node/live/src/grpc_methods.rs`), and the addresses that
+//! host names resolve to (`node/real_world/src/address_guard.rs`).
 
 mod addresses;
 mod paths;

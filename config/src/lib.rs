@@ -1,16 +1,23 @@
-//! Reads and checks configuration files, and defines the types of a configuration for the other
-//! crates.
-//!
-//! A file becomes a [`GatewayConfig`] in three steps: `loader.rs` reads files and their includes,
-//! `file.rs` defines the format and reads each value with its location, and `check.rs` finds
-//! contradictions between values. All problems are reported at once, and there is a configuration
-//! only if none is an error. `assembly.rs` takes these steps for the node's own file and for
-//! documents.
+//! The types of a checked configuration, such as [`GatewayConfig`], [`Route`] and [`Limit`], and
+//! what a node does with them: it finds routes, evaluates conditions, and applies schemas and
+//! templates. The crate `config_reader` makes these types from files.
 //!
 //! This crate never opens a socket, reads the clock or waits. Only `source.rs` opens files.
 //!
-//! Other crates use what the root exports. The modules with the parts of the reader and the checker
-//! are public only for `translate`.
+//! Invariants:
+//!
+//! - Everything that restricts access to a route is in one [`Protection`], and no other code
+//!   compares how two routes are protected. A new field of `Route` does not compile until it is
+//!   classified there, and described in `gateway/describe.rs`.
+//! - `gateway/route/destinations.rs` lists the services of a route. Checks read that list, and a
+//!   request can only be sent to one of its entries.
+//! - Every configured header name goes through `header_names.rs`, so a route knows whether it uses
+//!   a header that shoal adds.
+//! - What a library follows by recursion is limited first, because a stack overflow ends the
+//!   process: `bodies/schema_depth.rs` and `bodies/template/nesting.rs`.
+//! - A [`Secret`] is masked when it is printed, logged or serialised.
+//! - [`percent`] is the only percent decoder, and [`unix_time`] the only conversion to the time
+//!   since 1970.
 
 pub mod allowances;
 pub mod bodies;

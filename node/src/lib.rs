@@ -1,8 +1,8 @@
-//! The gateway process: the commands, the admin API, changes of the configuration, start, reload
-//! and drain.
+//! The `shoal` program: one module of `cli` for each command, and signals. `shoal run` starts a
+//! node by the crate `lifecycle`; most other commands call a node's admin API.
 //!
-//! Request handling runs only code from `data_plane` and none from this crate, so `cargo install`
-//! optimises this crate for size.
+//! Only `main.rs` reads environment variables. Commands use the operating system directly, without
+//! a `World`.
 
 pub mod cli;
 

@@ -73,7 +73,7 @@ pub(crate) struct BucketCell {
     watch: AtomicU64,
     /// The upper 32 bits hold the key's [`KeyHash::check`]. The lower 32 bits hold the node-local
     /// id of the key's limit or, while this bucket is unassigned, the link to the next entry of the
-    /// free list.
+    /// free list. Fields are shared because a cache line has no room for more.
     check_and_id: AtomicU64,
 }
 

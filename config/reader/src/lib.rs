@@ -1,16 +1,19 @@
-//! Reads and checks configuration files, and defines the types of a configuration for the other
-//! crates.
+//! Reads and checks configuration files, and compares configurations. It needs only `config`, and
+//! no request runs it.
 //!
-//! A file becomes a [`GatewayConfig`] in three steps: `loader.rs` reads files and their includes,
-//! `file.rs` defines the format and reads each value with its location, and `check.rs` finds
-//! contradictions between values. All problems are reported at once, and there is a configuration
-//! only if none is an error. `assembly.rs` takes these steps for the node's own file and for
-//! documents.
+//! A file becomes a [`config::GatewayConfig`] in three steps: `loader.rs` reads files and their
+//! includes, `file.rs` defines the format and reads each value with its location, and `check.rs`
+//! finds contradictions between values. All problems are reported at once, and there is a
+//! configuration only if none is an error.
 //!
-//! This crate never opens a socket, reads the clock or waits. Only `source.rs` opens files.
+//! Other crates use what the root exports. The public modules are for `translate`.
 //!
-//! Other crates use what the root exports. The modules with the parts of the reader and the checker
-//! are public only for `translate`.
+//! Invariants:
+//!
+//! - A key that nothing reads does not compile. That needs `file` and `check` in one crate.
+//! - Only `assembly.rs` combines the node's file with documents, and only `translate` adds
+//!   Kubernetes objects. What an [`Assembler`] or a `Translator` has cached can affect only a
+//!   route's number.
 
 mod assembly;
 mod bypass;

@@ -3,8 +3,9 @@
 //!
 //! A document with an error on this node is first *kept*: the node goes on serving the previous
 //! version, with the secrets that it had then. If there is no such version, or it fails too, the
-//! document is *closed*: its routes still match their requests and answer 503 (`config/reader/src/check/closed.rs`).
-//! `node/live/src/snapshot/closed_routes.rs` refuses those requests.
+//! document is *closed*: its routes still match their requests and answer 503
+//! (`config/reader/src/check/closed.rs`). `node/live/src/snapshot/closed_routes.rs` refuses those
+//! requests.
 
 use crate::{
     ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT,

@@ -4,6 +4,9 @@
 //! Each name has its own certificate, so that a name that no longer points to the cluster does not
 //! block the renewal of others. `task.rs` orders certificates at the times that `schedule.rs`
 //! decides.
+//!
+//! It needs `records` for the certificates, `outbound` to reach the CA, and `live` for the
+//! listeners.
 
 mod authority;
 mod order;

@@ -8,6 +8,9 @@
 //! - `console` has the web console's files and sessions.
 //!
 //! The types of requests and replies are in the crate `api`.
+//!
+//! It reads the node through `node::Node`, which `lifecycle` builds. Only a node judges its own
+//! health, in `analysis/problems`; `analysis/incidents` groups the problems by their cause.
 
 pub mod analysis;
 pub mod backup_report;

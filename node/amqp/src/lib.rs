@@ -2,6 +2,8 @@
 //!
 //! Sending and receiving each use a separate connection with one AMQP link. When the link ends for
 //! any reason, the connection is closed and a new connection is opened.
+//!
+//! It takes the messages from `queues`, and its connections and credentials from `outbound`.
 
 mod connection;
 mod dead_letters;

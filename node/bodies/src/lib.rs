@@ -1,9 +1,11 @@
-//! Validates and transforms fully buffered request and response bodies. This module is synchronous:
+//! Validates and transforms fully buffered request and response bodies. This crate is synchronous:
 //! `request/features/bodies.rs` reads the bodies and calls it.
 //!
 //! `work` defines the order of the steps for one body. `json_edit` edits JSON in its text form, so
 //! that untouched parts keep their bytes. Only `cost`, `copy` and an `event_filter` process a body
 //! chunk by chunk while it streams. `comparison` and `shape` work on the copies that `copy` makes.
+//!
+//! Schemas and templates come compiled from `config`.
 
 pub mod comparison;
 pub mod content_head;

@@ -4,6 +4,9 @@
 //! `directives`, `storing`, `reuse`, `conditions` and `vary` implement the rules. `store` holds the
 //! responses in memory, `fetches` tracks upstream fetches in progress, and `purge_times` records
 //! what was purged when. `tier` lets the nodes of a region share responses.
+//!
+//! It sends nothing: `outbound` and `membership` carry responses between nodes. A cached response
+//! never appears newer than it is, because nodes exchange only durations, and round towards older.
 
 pub mod coming_body;
 pub mod conditions;

@@ -1,6 +1,7 @@
 //! Defines the lookup in the region's shared cache tier that precedes a fetch from an endpoint, and
 //! the wire format of shared responses. The tier is either the other nodes
-//! (`membership/cluster_node/cache_tier.rs`) or Redis (`outbound/redis/responses.rs`).
+//! (`node/membership/src/cluster_node/cache_tier.rs`) or Redis
+//! (`node/outbound/src/redis/responses.rs`).
 //!
 //! A response is sent with the time elapsed since its fetch began, which the receiver subtracts
 //! from the time of its lookup. So no clocks are compared, the receiver never considers a response

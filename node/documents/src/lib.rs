@@ -4,6 +4,9 @@
 //! `cluster::documents` decides what is served. Every node tracks the changes and accepts new ones,
 //! even if it serves its local files, so that a cluster can get its documents before the first node
 //! switches to them.
+//!
+//! It checks documents with `config_reader`, calls other members through `membership`, and has
+//! `lifecycle` switch to the result.
 
 mod apply;
 mod change;

@@ -2,8 +2,10 @@
 //! configuration and decides what to write.
 //!
 //! The watches put changes into an inbox. One task takes the changes from there, fetches the
-//! Secrets that the objects refer to, makes the node serve the result (`lifecycle/objects.rs`), and
-//! then starts the writes to the API server that are due.
+//! Secrets that the objects refer to, makes the node serve the result
+//! (`node/lifecycle/src/objects.rs`), and then starts the writes to the API server that are due.
+//!
+//! The client of the API server is in `outbound`.
 
 mod data;
 mod host;

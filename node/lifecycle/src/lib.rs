@@ -1,4 +1,9 @@
 //! Starts a node, changes its configuration while it is serving, and shuts it down.
+//!
+//! It builds the parts of all other crates (`assembly`), and gives each task only those that it
+//! uses (`tasks`). `switch` has `rollout` prepare everything that can fail, and then swaps one
+//! pointer; a panic meanwhile fails only that configuration. `dry_run` does the same for `shoal
+//! check`.
 
 mod assembly;
 mod backlog;

@@ -1,5 +1,10 @@
-//! The runtime state of the configuration revision being served: routes, services, providers,
-//! listeners, and the actors that maintain them.
+//! The configuration that a node serves, with its state. `snapshot` has the routes and services,
+//! `auth` the providers (issuers' keys, introspection, browser logins, password files and external
+//! authorisers), and `supervision` their actors. `bans`, `pressure` and `drain` belong to the whole
+//! node.
+//!
+//! It is built from a checked `config` and the connections of `outbound`. Requests read it through
+//! `current_snapshot`, without a lock.
 
 pub mod answer_counts;
 pub mod auth;

@@ -1,5 +1,11 @@
-//! This node as a member of its cluster: its certificate, the authentication of peers, and its
-//! tasks for the cluster.
+//! This node as a member of its cluster. `authority`, `enrolment` and `tls` issue and check the
+//! certificates of nodes. `cluster_node` runs the tasks that exchange records, limits, purges and
+//! secrets with peers, and `cluster_node/peer_call.rs` has the form of a call between members.
+//!
+//! The rules are in the crate `cluster`. This crate connects them with `records`, `live` and
+//! `cache`, and reaches the crates above it through the traits of `member_api`.
+//!
+//! A running node changes its keyring only by `replace_keyring`.
 
 pub mod authority;
 pub mod ban_task;

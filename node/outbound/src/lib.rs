@@ -1,5 +1,9 @@
-//! A node's outgoing connections: to endpoints, Redis, message brokers, Azure Key Vault and the
-//! Kubernetes API server, and for HTTP requests that the node sends on its own behalf.
+//! A node's outgoing connections: `upstream` has the pools for endpoints, and `http_client` sends
+//! the node's own requests. `redis`, `key_vault` and `kubernetes` are the clients of those
+//! services, and `upstream_credentials` gets the tokens that endpoints require.
+//!
+//! It opens sockets through a `World`, and knows neither routes nor callers. [`Outbound`] outlives
+//! reloads.
 
 pub mod added_headers;
 pub mod answer_cache;

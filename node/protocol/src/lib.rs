@@ -1,5 +1,5 @@
-//! Data formats and protocols: HTTP headers, paths, TLS, HTTP/2, JSON and gRPC. These modules do
-//! not depend on a node or its state.
+//! Heads, paths, callers' addresses, HTTP/2 frames, JSON and gRPC's framing. It keeps no state of a
+//! node, and needs only the types of `config` and `cluster`.
 
 pub mod basic_credentials;
 pub mod caller_address;

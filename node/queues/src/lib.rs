@@ -1,10 +1,12 @@
-//! The queues of a node. `request/act/enqueue.rs` fills them, and `request/delivery.rs`
-//! empties them.
+//! The queues of a node. `data_plane` fills them in `request/act/enqueue.rs`, and its
+//! `request/delivery.rs` empties them.
 //!
 //! `segment` defines the file format, `log` manages a sequence of such files, `files` holds all
 //! files of one queue, and `queue` shares them among tasks. `counters` counts messages by outcome. A
 //! queue in a broker has a `broker_link` instead of files for its waiting messages. For both kinds
 //! of queue, `schedule` decides which message is delivered when.
+//!
+//! It needs only a `World` and its disk. `amqp` and `outbound::redis` speak to the brokers.
 
 mod broker_link;
 mod broker_message;

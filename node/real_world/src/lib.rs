@@ -1,5 +1,8 @@
 //! The production implementation of [`World`], the interface to the machine's clock, sockets, DNS
 //! resolver, threads and files.
+//!
+//! Of a running node, only this crate calls the operating system. Callers cannot use up the last
+//! file descriptors (`descriptors`).
 
 #![expect(
     clippy::disallowed_methods,

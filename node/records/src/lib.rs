@@ -4,8 +4,11 @@
 //! A change made on this node is written to disk before it takes effect. A change that was reported
 //! as successful therefore survives a crash; if the write fails, nothing is changed and requests
 //! are served as before. Records from other nodes take effect at once and are written later,
-//! because the sender already has them on disk. `membership/cluster_node/record_sync.rs` sends each
-//! change to every connected peer.
+//! because the sender already has them on disk. `node/membership/src/cluster_node/record_sync.rs`
+//! sends each change to every connected peer.
+//!
+//! `clients` carries out operators' commands. The merging of records is in `cluster::replica`, and
+//! the checking of keys in `actors::credentials`.
 
 pub mod acme;
 pub mod audit;

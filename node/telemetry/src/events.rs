@@ -3,8 +3,9 @@
 //!
 //! Events are rare, and are never added on the request path. An event that is also logged to
 //! standard error is added by the call that logs it. All other events are detected by polling
-//! published state once a second (`admin/analysis/watch.rs`). Each kind of event has its own buffer, so that
-//! a constantly failing endpoint does not evict the record of who changed the configuration.
+//! published state once a second (`node/admin/src/analysis/watch.rs`). Each kind of event has its
+//! own buffer, so that a constantly failing endpoint does not evict the record of who changed the
+//! configuration.
 
 use cluster::{
     lock,

@@ -4,6 +4,10 @@
 //! nodes. Requests use metric handles that were created with their configuration revision, and only
 //! update atomic values. Formatting, writing and locking happen elsewhere. Data that cannot be
 //! stored in time is dropped and counted, and delays no request.
+//!
+//! It reads nothing from the node: other crates write to it. A line that may appear only so often
+//! goes through a `LogThrottle`. `outcomes` judges requests whatever the cause, also in the sum
+//! over all nodes.
 
 pub mod access_log;
 pub mod answer_counts;

@@ -4,7 +4,7 @@
 //! A component that tracks state adds its problems to [`FoundProblems`] each time it is polled, so
 //! a problem ends when it is no longer reported. A component that only observes individual failures
 //! calls [`ProblemList::raise`] and [`ProblemList::clear`]. The module `requests` counts problem
-//! requests. `admin/analysis/problems.rs` polls all components.
+//! requests. `node/admin/src/analysis/problems.rs` polls all components.
 
 mod kinds;
 pub mod requests;

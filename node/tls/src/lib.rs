@@ -7,6 +7,8 @@
 //!
 //! rustls speaks TLS 1.2 only with ephemeral keys and authenticated encryption, and nothing older.
 //! Early data is off: it can be replayed.
+//!
+//! It reads files through a function that it is given, and opens no socket.
 
 mod by_host;
 mod certificates;

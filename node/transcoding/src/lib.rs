@@ -1,9 +1,12 @@
 //! Transcodes HTTP/JSON requests into gRPC calls as `google.api.http` describes, and does the same
 //! for Connect protocol requests.
 //!
-//! This module only transforms bytes and never waits; `request/features/grpc_call.rs` reads and
+//! This crate only transforms bytes and never waits; `request/features/grpc_call.rs` reads and
 //! sends them. JSON is converted to protobuf while it is parsed, and vice versa, because a tree of
 //! the values would need a hundred times the memory of the message.
+//!
+//! It needs only a service's definitions. `nesting` limits them before a library follows them by
+//! recursion.
 
 mod answer;
 mod binding;

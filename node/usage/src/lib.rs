@@ -5,9 +5,11 @@
 //! adds up the newest copy of each file, so nothing is counted twice, regardless of how the files
 //! were replicated.
 //!
-//! A request is counted in a table of its worker (`telemetry/usage_counts.rs`). Every five seconds,
-//! these tables become the next version of the node's files. The node offers them to two other
-//! members, which fetch what they lack.
+//! A request is counted in a table of its worker (`node/telemetry/src/usage_counts.rs`). Every five
+//! seconds, these tables become the next version of the node's files. The node offers them to two
+//! other members, which fetch what they lack.
+//!
+//! It reaches other members through `UsagePeers`, which `membership` implements.
 
 mod blocks;
 mod caller_page;

@@ -1,6 +1,6 @@
 //! Checks `format` and `fields` of the access log.
 //!
-//! The node's `telemetry/access_log/format.rs` writes the lines.
+//! The node's `node/telemetry/src/access_log/format.rs` writes the lines.
 
 use super::did_you_mean;
 use crate::file::{AccessLogTable, ConfigReader, LogFieldsChoice};

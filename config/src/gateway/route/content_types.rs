@@ -1,6 +1,7 @@
 //! Maps file extensions to media types. The list is built in, so that all nodes send the same type.
 //!
-//! `mime_guess` 2.0 has obsolete types for `mjs`, `yaml`, `toml`, `m3u8` and `map`, and none for `zst`.
+//! `mime_guess` 2.0 has obsolete types for `mjs`, `yaml`, `toml`, `m3u8` and `map`, and none for
+//! `zst`.
 
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[

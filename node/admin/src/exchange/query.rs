@@ -1,7 +1,7 @@
 //! Parses the query parameters of admin API requests. An unknown parameter is refused.
 //!
-//! `serde_urlencoded` would read the plus in `key=a+b@example.com` as a space, and its errors do not
-//! name the parameter whose value is wrong.
+//! `serde_urlencoded` would read the plus in `key=a+b@example.com` as a space, and its errors do
+//! not name the parameter whose value is wrong.
 
 use super::{
     error::AdminError,

@@ -1,7 +1,7 @@
 //! One HTTP/1.1 connection that a single task keeps open for consecutive requests.
 //!
-//! Unlike the pool in `live/auth/external/connections.rs`, it is not shared and never repeats a
-//! request, so it can carry writes.
+//! Unlike the pool in `node/live/src/auth/external/connections.rs`, it is not shared and never
+//! repeats a request, so it can carry writes.
 
 use super::{BodyLimit, HttpClientError, HttpResponse, HttpTarget, read_response};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Logs outages of the Kubernetes API server: one line when an outage begins and one when it ends,
 //! however many Services are watched.
 //!
-//! This module merges the failures of many watches, whereas `outbound/upstream/outage.rs`
+//! This module merges the failures of many watches, whereas `node/outbound/src/upstream/outage.rs`
 //! rate-limits the log lines about one endpoint.
 
 use cluster::{lock, log, log::NodeLog};

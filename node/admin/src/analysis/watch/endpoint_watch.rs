@@ -3,8 +3,8 @@
 //!
 //! An endpoint that keeps failing is ejected repeatedly, with a few test requests in between. That
 //! counts as one outage, which is reported when it begins, when its cause changes, and when it
-//! ends. Unlike `outbound/upstream/outage.rs`, this module delays no reports, because it reads
-//! health verdicts that the health policy has already debounced.
+//! ends. Unlike `node/outbound/src/upstream/outage.rs`, this module delays no reports, because it
+//! reads health verdicts that the health policy has already debounced.
 
 use actors::service::EndpointVerdict;
 use config::ServiceName;

@@ -1,4 +1,4 @@
-//! Refuses banned callers. `live/bans.rs` stores the bans.
+//! Refuses banned callers. `node/live/src/bans.rs` stores the bans.
 
 use super::{hooks::BanHooks, identify::Identification};
 use crate::request::{

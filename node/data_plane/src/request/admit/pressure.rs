@@ -1,5 +1,5 @@
-//! Sheds requests when the node itself is overloaded. `live/pressure.rs` decides how many are
-//! refused.
+//! Sheds requests when the node itself is overloaded. `node/live/src/pressure.rs` decides how many
+//! are refused.
 
 use super::identify::Identification;
 use crate::request::{

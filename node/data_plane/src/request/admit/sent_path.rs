@@ -4,7 +4,8 @@
 //! The route was matched on one interpretation of the path, and the endpoint may use another. So a
 //! transparent route passes the request only if all interpretations lead to the same route, API
 //! version, operation and limit keys. CEL conditions are evaluated for each interpretation later.
-//! `protocol/request_target/readings.rs` lists the interpretations, which the code calls readings.
+//! `node/protocol/src/request_target/readings.rs` lists the interpretations, which the code calls
+//! readings.
 
 use super::{
     api_version::{self, VersionRequest},

@@ -1,9 +1,9 @@
 //! Maps a request path to a static file, and opens the file.
 //!
 //! After all symbolic links are resolved, the file must be inside the route's directory, and must
-//! not be one of the node's own files, which `live/snapshot/live_files.rs` lists. The directory
-//! itself may be a symbolic link. It is resolved again for each request, because deployments switch
-//! versions that way.
+//! not be one of the node's own files, which `node/live/src/snapshot/live_files.rs` lists. The
+//! directory itself may be a symbolic link. It is resolved again for each request, because
+//! deployments switch versions that way.
 //!
 //! Those checks block, so they run on another thread, and their result is remembered for a few
 //! seconds. In that time, a request needs no other thread if the kernel can confirm from its caches

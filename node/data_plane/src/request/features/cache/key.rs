@@ -1,7 +1,8 @@
 //! Builds the cache key, which decides which requests get the same stored response.
 //!
 //! The key includes the URL, and everything that shoal adds to the request that could change the
-//! response. `live/snapshot/live_cache.rs` provides the part that depends on the route's settings.
+//! response. `node/live/src/snapshot/live_cache.rs` provides the part that depends on the route's
+//! settings.
 //!
 //! The route's `cache.per` says which callers share a response, and so how much of the caller's
 //! identity is in the key. It also decides about a credential that shoal passes on for the endpoint

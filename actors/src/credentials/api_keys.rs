@@ -717,7 +717,6 @@ fn proof_content(
         command_hash: None,
         source: None,
         is_secret: false,
-        client_disabled_at: None,
         rest: BTreeMap::new(),
     }
 }

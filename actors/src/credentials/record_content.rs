@@ -4,8 +4,8 @@
 mod imported_terms;
 
 pub use imported_terms::{
-    FILE_TERMS_GROUP, FileState, FileTerms, ImportedTerms, OPERATOR_TERMS_GROUP, OperatorExpiry,
-    OperatorTerms, Superseded,
+    FILE_TERMS_GROUP, FileState, FileTerms, HOLD_GROUP, Hold, ImportedTerms, OPERATOR_TERMS_GROUP,
+    OperatorExpiry, OperatorTerms, Superseded,
 };
 
 use bytes::Bytes;
@@ -140,10 +140,6 @@ pub struct ApiKeyProof {
     /// Whether the key is a client's secret, for which `/auth` issues tokens. Routes refuse it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_secret: bool,
-    /// When an operator last disabled the client of this imported key, in milliseconds since 1970.
-    /// Writing it makes the proof win over one by which an import on another node moves the key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client_disabled_at: Option<u64>,
     #[serde(flatten)]
     pub rest: UnknownFields,
 }

@@ -7,6 +7,7 @@
 
 pub mod accounts;
 mod changes;
+mod holds;
 pub mod import;
 mod key_changes;
 mod public_keys;
@@ -33,8 +34,7 @@ use self::changes::{NOTE_MAX, list, name, reference, scope, text};
 use crate::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::{
-        ApiKey, ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV,
-        client_record_id,
+        ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
     },
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
@@ -48,7 +48,6 @@ use api::clients::{
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
-use config::unix_millis;
 use serde::Serialize;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
@@ -445,35 +444,19 @@ pub fn change_client(
 
     let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
     let mut edits = vec![edit_of(&before, group, context)];
-    match disabled {
-        Some(true) => edits.extend(hold_imported_keys(records, name, context)),
-        Some(false) => edits.extend(records.forget_lost_keys(name, context.author)),
-        None => {}
+    if let Some(disabled) = disabled {
+        edits.extend(holds::follow_client(
+            records,
+            (name, before.id),
+            disabled,
+            context,
+        ));
+    }
+    if disabled == Some(false) {
+        edits.extend(records.forget_lost_keys(name, context.author));
     }
 
     apply_edits(records, edits, before.id, changed_client)
-}
-
-/// Returns the edits that keep the imported keys of a client with it when it is disabled, although
-/// an import on the other side of a partition gives them to another client.
-fn hold_imported_keys(
-    records: &ReplicatedRecords,
-    client: &str,
-    context: &ChangeContext<'_>,
-) -> Vec<RecordEdit> {
-    let hold = |key: &Arc<ApiKey>| {
-        let record = records.with_replica(|replica| replica.get(key.id.record_id()))?;
-        let mut proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
-        proof.client_disabled_at = Some(unix_millis(records.wall()));
-        let group = (API_KEY_PROOF_GROUP, to_json(&proof));
-        Some(edit_of(&record, group, context))
-    };
-
-    let keys = records.keys.keys_of_client(client);
-    keys.iter()
-        .filter(|key| key.is_imported() && !key.is_revoked())
-        .filter_map(hold)
-        .collect()
 }
 
 /// Creates a client without a key. Fails if the client exists.

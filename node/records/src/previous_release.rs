@@ -21,7 +21,7 @@ pub fn is_version(build: &str) -> bool {
 pub(crate) fn mixed_terms(record: &Record, terms: &ImportedTerms) -> Option<(u32, Bytes)> {
     record.groups.get(&API_KEY_TERMS_GROUP)?;
 
-    let ImportedTerms { file, operator } = terms;
+    let ImportedTerms { file, operator, .. } = terms;
     let mut mixed = terms.in_effect();
     let is_rotated = operator.retires.is_some() && file.superseded != Some(Superseded::Replaced);
     let fields = [

@@ -4,7 +4,9 @@
 //! The two are separate groups of the key's record. An import writes only the first, so it cannot
 //! overwrite an operator's change, not even one on the other side of a partition.
 
-use super::{ApiKeyTerms, UnknownFields, from_json, is_empty, is_false};
+use super::{
+    API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, UnknownFields, from_json, is_empty, is_false,
+};
 use cluster::replica::Record;
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,10 +14,29 @@ use std::sync::Arc;
 
 pub use cluster::replica::{FILE_TERMS_GROUP, OPERATOR_TERMS_GROUP};
 
+/// The number of the field group that holds an imported key's [`Hold`].
+pub const HOLD_GROUP: u32 = 5;
+
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ImportedTerms {
     pub file: FileTerms,
     pub operator: OperatorTerms,
+    /// Whether an import has taken the key from a client that an operator has disabled.
+    pub has_left_disabled_client: bool,
+}
+
+/// Ties a key to its client while that is disabled. An import on the other side of a partition does
+/// not know of that, and may give the key to another client.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Hold {
+    /// The id of the client's record.
+    pub owner: Option<Arc<str>>,
+}
+
+impl Hold {
+    pub fn from_record(record: &Record) -> Self {
+        from_json(record.content(HOLD_GROUP)).unwrap_or_default()
+    }
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -106,14 +127,21 @@ pub struct OperatorExpiry {
 impl ImportedTerms {
     /// `None` for a key that shoal has generated.
     pub fn from_record(record: &Record) -> Option<Self> {
+        let file = from_json(record.content(FILE_TERMS_GROUP))?;
+        let has_left_disabled_client = Hold::from_record(record).owner.is_some_and(|owner| {
+            let proof: Option<ApiKeyProof> = from_json(record.content(API_KEY_PROOF_GROUP));
+            proof.is_some_and(|proof| proof.owner != owner)
+        });
+
         Some(Self {
-            file: from_json(record.content(FILE_TERMS_GROUP))?,
+            file,
+            has_left_disabled_client,
             operator: from_json(record.content(OPERATOR_TERMS_GROUP)).unwrap_or_default(),
         })
     }
 
     pub fn in_effect(&self) -> ApiKeyTerms {
-        let Self { file, operator } = self;
+        let Self { file, operator, .. } = self;
         let expires = match operator.expiry {
             None => file.expires,
             Some(own) if own.in_place_of == file.expires => own.expires,
@@ -130,7 +158,7 @@ impl ImportedTerms {
             methods: operator.methods.clone(),
             expires,
             retires: operator.retires,
-            disabled: operator.disabled || is_disabled_by_file,
+            disabled: operator.disabled || is_disabled_by_file || self.has_left_disabled_client,
             rest: UnknownFields::new(),
         }
     }

@@ -7,7 +7,6 @@ use cluster::{
     Disk,
     dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse},
 };
-use resolv_conf::ScopedIp;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
@@ -68,26 +67,62 @@ impl ResolverConfig {
         hosts: String,
         interface: &dyn Fn(&str) -> Option<u32>,
     ) -> Self {
-        let (parsed, _ignored) = resolv_conf::Config::parse_with_errors(resolv_conf.as_bytes());
+        let mut system = Self {
+            servers: Vec::new(),
+            search: Vec::new(),
+            ndots: 1,
+            timeout: Duration::from_secs(5),
+            attempts: 2,
+            hosts,
+        };
 
-        let servers = parsed.nameservers.iter();
-        let mut servers: Vec<_> = servers.map(|ip| server(ip, interface)).collect();
-        if servers.is_empty() {
-            servers.push((Ipv4Addr::LOCALHOST, PORT).into());
+        for line in resolv_conf.lines() {
+            let mut words = line.split_ascii_whitespace();
+            match words.next() {
+                Some("nameserver") => {
+                    system
+                        .servers
+                        .extend(words.next().and_then(|word| server(word, interface)));
+                }
+                // The last of these lines wins.
+                Some("search" | "domain") => {
+                    let domains = words.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
+                    system.search = domains
+                        .filter(|domain| !domain.is_empty())
+                        .take(SEARCH_MAX)
+                        .collect();
+                }
+                Some("options") => {
+                    for option in words {
+                        system.option(option);
+                    }
+                }
+                _ => {}
+            }
         }
 
-        let search = parsed
-            .get_last_search_or_domain()
-            .map(|domain| domain.trim_matches('.').to_ascii_lowercase())
-            .filter(|domain| !domain.is_empty());
+        if system.servers.is_empty() {
+            system.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
+        }
 
-        Self {
-            servers,
-            search: search.take(SEARCH_MAX).collect(),
-            ndots: (parsed.ndots as usize).min(NDOTS_MAX),
-            timeout: Duration::from_secs(u64::from(parsed.timeout).clamp(1, TIMEOUT_MAX)),
-            attempts: parsed.attempts.clamp(1, ATTEMPTS_MAX),
-            hosts,
+        system
+    }
+
+    fn option(&mut self, option: &str) {
+        let Some((name, number)) = option.split_once(':') else {
+            return;
+        };
+        let Ok(number) = number.parse::<u32>() else {
+            return;
+        };
+
+        match name {
+            "ndots" => self.ndots = (number as usize).min(NDOTS_MAX),
+            "timeout" => {
+                self.timeout = Duration::from_secs(u64::from(number).clamp(1, TIMEOUT_MAX))
+            }
+            "attempts" => self.attempts = number.clamp(1, ATTEMPTS_MAX),
+            _ => {}
         }
     }
 
@@ -188,15 +223,27 @@ fn read_text(disk: &dyn Disk, path: &str) -> io::Result<String> {
     }
 }
 
-/// A link-local address names the interface or its index, as in `fe80::1%eth0`.
-fn server(ip: &ScopedIp, interface: &dyn Fn(&str) -> Option<u32>) -> SocketAddr {
-    let ScopedIp::V6(ip, Some(scope)) = ip else {
-        return SocketAddr::new(ip.into(), PORT);
+/// Parses a server's address. A link-local one names the interface or its index, as in
+/// `fe80::1%eth0`.
+fn server(word: &str, interface: &dyn Fn(&str) -> Option<u32>) -> Option<SocketAddr> {
+    let Some((ip, scope)) = word.split_once('%') else {
+        return Some(SocketAddr::new(word.parse().ok()?, PORT));
     };
 
     // The interface may not exist yet. The server is kept, and cannot be reached until it does.
-    let index = scope.parse().ok().or_else(|| interface(scope));
-    SocketAddrV6::new(*ip, PORT, 0, index.unwrap_or_default()).into()
+    let number = scope
+        .parse()
+        .ok()
+        .or_else(|| {
+            if scope.contains('/') {
+                None
+            } else {
+                interface(scope)
+            }
+        })
+        .unwrap_or_default();
+
+    Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, number).into())
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub(super) fn changed_imported_terms(
     }
 
     let wanted = changed_terms(change.clone(), terms.in_effect(), wall)?;
-    let ImportedTerms { file, operator } = &mut terms;
+    let ImportedTerms { file, operator, .. } = &mut terms;
     (operator.name, operator.methods) = (wanted.name, wanted.methods);
     operator.retires = wanted.retires;
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::record_content::{
-    API_KEY_PROOF_GROUP, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
+    CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
 };
 use api::clients::import::{
     ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
@@ -140,33 +140,26 @@ pub fn apply(
     Ok((plan, changed, Some(changes)))
 }
 
-/// A client's new `ref` and a key's new client are stamped right after what they change. So they
-/// lose against what an operator has done on another node meanwhile, and the next import decides
-/// again.
+/// A client's new `ref` is stamped right after the profile that it changes. So it loses against what
+/// an operator has done to the client on another node meanwhile, and the next import repeats it.
 fn write(records: &ReplicatedRecords, edits: Vec<RecordEdit>) -> Result<Vec<Record>, ChangeError> {
-    let (mut others, mut amendments) = (Vec::new(), Vec::new());
-    for mut edit in edits {
-        let yielding = match edit.kind {
-            RecordKind::CLIENT => CLIENT_PROFILE_GROUP,
-            _ => API_KEY_PROOF_GROUP,
-        };
-        if let Some(at) = edit.groups.iter().position(|(group, _)| *group == yielding)
-            && records.with_replica(|replica| replica.get(edit.id).is_some())
-        {
-            amendments.push((edit.id, edit.groups.remove(at)));
-        }
-        if edit.end || !edit.groups.is_empty() {
+    let (mut others, mut clients) = (Vec::new(), Vec::new());
+    for edit in edits {
+        let client = (edit.kind == RecordKind::CLIENT)
+            .then(|| records.with_replica(|replica| replica.get(edit.id)));
+        let Some(mut client) = client.flatten() else {
             others.push(edit);
+            continue;
+        };
+
+        for (group, profile) in edit.groups {
+            client.amend(group, profile, UNIX_EPOCH);
         }
+        clients.push(client);
     }
 
     let mut changed = records.write(others)?;
-    let amended = amendments.into_iter().filter_map(|(id, (group, content))| {
-        let mut record = records.with_replica(|replica| replica.get(id))?;
-        record.amend(group, content, UNIX_EPOCH);
-        Some(record)
-    });
-    changed.extend(records.merge_own(amended.collect()));
+    changed.extend(records.merge_own(clients));
     Ok(changed)
 }
 

@@ -105,10 +105,13 @@ pub fn change_key(
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     let (before, wall) = (key_record(records, id, context)?, records.wall());
     let groups = match ImportedTerms::from_record(&before) {
-        Some(terms) => operator_groups(
-            &before,
-            &changes::changed_imported_terms(change, terms, wall)?,
-        ),
+        Some(terms) => {
+            let is_released = terms.has_left_disabled_client && change.disabled == Some(false);
+            let terms = changes::changed_imported_terms(change, terms, wall)?;
+            let mut groups = operator_groups(&before, &terms);
+            groups.extend(is_released.then(super::holds::release));
+            groups
+        }
         None if change.as_imported => {
             return Err(ChangeError::Invalid(format!(
                 "key `{id}` was not imported, so it has no imported settings to return to"

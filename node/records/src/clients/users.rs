@@ -3,7 +3,7 @@
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for,
-    client_name_status, client_record_of, hold_imported_keys, list, name,
+    client_name_status, client_record_of, holds, list, name,
     reports::{user_password, user_report},
     revoke_client, scope, sessions, set_first_profile,
     tokens::check_operator_name,
@@ -93,12 +93,9 @@ pub fn change(
     };
 
     let mut edits = Vec::new();
-    if change.disabled == Some(true) {
-        edits.extend(hold_imported_keys(records, name, context));
-    }
-
     let mut groups = Vec::new();
     if let Some(disabled) = change.disabled {
+        edits = holds::follow_client(records, (name, before.id), disabled, context);
         let profile: ClientProfile =
             from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
         groups.push((

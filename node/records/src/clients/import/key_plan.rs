@@ -1,7 +1,7 @@
 //! Decides what an import does to one API key, once its client is known.
 
 use super::{
-    super::{ChangeError, find_key, unready},
+    super::{ChangeError, find_key, holds, unready},
     KeyOwner, Planner,
     terms::{file_terms, override_warning},
 };
@@ -13,6 +13,7 @@ use actors::credentials::{
     },
 };
 use api::clients::import::{ImportedKeyReport, KeyOutcome, KeyToImport};
+use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use config::unix_millis;
 use std::sync::Arc;
@@ -130,6 +131,8 @@ impl Planner<'_> {
             ),
         ];
 
+        groups.extend(self.hold_if_disabled(None, owner));
+
         if self.records.has_lost_restricted_keys(&client) {
             let disabled = OperatorTerms {
                 disabled: true,
@@ -185,13 +188,14 @@ impl Planner<'_> {
                         ..proof.clone()
                     };
                     groups.push((API_KEY_PROOF_GROUP, to_json(&moved)));
+                    groups.extend(self.hold_if_disabled(Some(*id), owner));
                 }
             }
         }
 
         let after = ImportedTerms {
             file: file_terms(key, terms.file.clone(), self.now())?,
-            operator: terms.operator.clone(),
+            ..terms.clone()
         };
         *detail = detail.take().or_else(|| override_warning(&after, &client));
         if after.file != terms.file {
@@ -246,6 +250,19 @@ impl Planner<'_> {
         let groups = vec![(FILE_TERMS_GROUP, to_json(&file))];
         edits.push(self.edit(record.id, RecordKind::API_KEY, groups));
         report(KeyOutcome::Disabled, None)
+    }
+
+    /// Returns the groups that tie a key to its new client, if an operator has disabled that.
+    fn hold_if_disabled(&self, key: Option<ApiKeyId>, owner: RecordId) -> Vec<(u32, Bytes)> {
+        if !self
+            .record(owner)
+            .is_some_and(|client| is_disabled(&client))
+        {
+            return Vec::new();
+        }
+
+        let record = key.and_then(|id| self.record(id.record_id()));
+        holds::hold(record.as_ref(), owner)
     }
 
     fn check_source(&self, record: &KeyRecord) -> Result<(), ChangeError> {

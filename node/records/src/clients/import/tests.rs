@@ -176,28 +176,43 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
 }
 
 #[test]
-fn a_key_stays_with_a_client_that_is_disabled_while_an_import_elsewhere_moves_it() {
-    for is_known_on_both_sides in [true, false] {
+fn a_key_that_an_import_elsewhere_takes_from_a_disabled_client_is_refused_until_it_is_enabled() {
+    // What each side of a partition does: imports the key for a client, or disables one.
+    for (steps_here, steps_there) in [
+        ("acme -acme", "acme bolt"),
+        ("acme -acme", "bolt"),
+        ("-acme acme", "bolt"),
+        ("-acme core acme", "core bolt"),
+    ] {
         let here = Fixture::new();
-        let before_import = here.copy(2, |_| true);
-        here.import_with(json!({}));
-        let there = match is_known_on_both_sides {
-            true => here.copy(2, |_| true),
-            false => before_import,
-        };
+        here.import(json!([key_of("acme", "another key")]));
+        let there = here.copy(2, |_| true);
 
-        // Two changes, so that the stamps differ from the move's also within one millisecond.
-        for disabled in [json!({ "disabled": true }), json!({ "disabled": true })] {
-            change_client(&here.records, "acme", change(disabled), &by(&"ana".into())).unwrap();
+        for (node, steps) in [(&here, steps_here), (&there, steps_there)] {
+            for step in steps.split(' ') {
+                if let Some(client) = step.strip_prefix('-') {
+                    let disabled = change(json!({ "disabled": true }));
+                    change_client(&node.records, client, disabled, &by(&"ana".into())).unwrap();
+                } else {
+                    node.import(json!([key_of(step, "abc")]));
+                }
+            }
         }
-        there.import(json!([{ "sha256": ABC, "client": "bolt" }]));
-        assert_eq!(there.client_of("abc").as_deref(), Some("bolt"));
+        let id = there.id_of("abc");
 
         for (from, to) in [(&here, &there), (&there, &here)] {
             let all = from.records.with_replica(|it| it.iter().collect());
             to.records.merge_own(all);
-            assert_eq!(to.client_of("abc"), None);
+            assert_eq!(to.client_of("abc"), None, "{steps_here} | {steps_there}");
         }
+
+        here.import(json!([key_of("bolt", "abc")]));
+        assert_eq!(here.client_of("abc"), None);
+
+        let (enabled, ana) = (json!({ "disabled": false }), "ana".into());
+        change_client(&here.records, "acme", change(enabled.clone()), &by(&ana)).unwrap();
+        change_key(&here.records, &id, change(enabled), &by(&ana)).unwrap();
+        assert!(here.client_of("abc").is_some());
     }
 }
 

@@ -116,7 +116,11 @@ impl Exclusions {
     }
 
     /// Returns the refusal because of which this node must not be ready, if there is one.
-    pub fn for_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
+    pub fn blocking_refusal(
+        &mut self,
+        view: &ClusterView,
+        has_links: bool,
+    ) -> Option<&LinkRefusal> {
         let own = self.side(view, has_links);
 
         // A peer cannot claim more members than this node has heard of.

@@ -50,7 +50,7 @@ fn gives_way(view: &ClusterView, refusal: &LinkRefusal, seconds: &[u64]) -> bool
     }
 
     exclusions
-        .for_this_node(view, view.alive().count() > 1)
+        .blocking_refusal(view, view.alive().count() > 1)
         .is_some()
 }
 
@@ -142,7 +142,7 @@ fn the_member_that_refuses_a_twin_names_it_and_stays_ready() {
     let mut exclusions = Exclusions::default();
     exclusions.refused(&twin, "a", Instant::now());
     let view = view("ab", "");
-    assert!(exclusions.for_this_node(&view, true).is_none());
+    assert!(exclusions.blocking_refusal(&view, true).is_none());
     assert_eq!(
         exclusions
             .for_others(&view)
@@ -159,7 +159,7 @@ fn a_node_that_has_given_way_does_not_take_over_when_the_others_are_restarted() 
     let mut exclusions = Exclusions::default();
     for side in [side_of(&view("cb", "a"), true), side_of(&restarted, false)] {
         exclusions.refused(&refusal("c", Reason::Secrets, side), "a", Instant::now());
-        assert!(exclusions.for_this_node(&outdated, false).is_some());
+        assert!(exclusions.blocking_refusal(&outdated, false).is_some());
     }
 
     assert!(!gives_way(

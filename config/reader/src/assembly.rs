@@ -678,7 +678,7 @@ fn check_document(
     cache: &DocumentCache,
     r: &mut ConfigReader<'_>,
 ) -> CheckedDocument {
-    let (mut part, findings) = Findings::new(r, |r| {
+    let (mut part, findings) = Findings::capture(r, |r| {
         let tables = match check_document_name(&document.name).and(document.content.validate()) {
             Ok(()) => SharedTables::read(document, r),
             Err(why) => {

@@ -46,7 +46,7 @@ impl Mark {
     /// The mark of what a fixed refusal, or a closed list of operations, keeps all callers from.
     pub(crate) const REFUSAL: Self = Self::OwnGuard(AccessKey::Allow);
 
-    pub(crate) fn new(
+    pub(crate) fn all_for_route(
         route: &Route,
         listeners: &[Arc<ListenerConfig>],
     ) -> impl Iterator<Item = Self> + use<> {
@@ -118,7 +118,7 @@ pub(crate) fn find<'g>(
     let marks: BTreeSet<Mark> = routes()
         .filter(|route| route.has_content())
         .flat_map(variants)
-        .flat_map(|route| Mark::new(route, listeners))
+        .flat_map(|route| Mark::all_for_route(route, listeners))
         .chain(refused.first().and(Some(Mark::REFUSAL)))
         .collect();
     let lacked_marks = |route| Mark::lacked_by(route, listeners).filter(|it| marks.contains(it));
@@ -141,7 +141,7 @@ pub(crate) fn find<'g>(
         .collect();
     let protected = reaches.iter().filter(|reach| {
         is_refusal(reach.route)
-            || Mark::new(reach.variant, listeners).any(|it| lacked.contains(&it))
+            || Mark::all_for_route(reach.variant, listeners).any(|it| lacked.contains(&it))
     });
     let (all, guarded) = (
         ReachIndex::new(&reaches),

@@ -21,7 +21,7 @@ pub(crate) struct Findings {
 impl Findings {
     /// Runs `work`, and returns its result with a copy of the problems, referenced files and other
     /// findings that it added to the configuration reader.
-    pub(crate) fn new<'s, T>(
+    pub(crate) fn capture<'s, T>(
         r: &mut ConfigReader<'s>,
         work: impl FnOnce(&mut ConfigReader<'s>) -> T,
     ) -> (T, Self) {

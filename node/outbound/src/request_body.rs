@@ -296,7 +296,7 @@ impl LimitedUpload {
                 return Poll::Pending;
             }
 
-            match translation.messages.next() {
+            match translation.messages.next_batch() {
                 Ok(Some(messages)) => {
                     translation.batches += 1;
                     return Poll::Ready(Some(Ok(Frame::data(messages))));

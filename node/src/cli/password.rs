@@ -41,7 +41,12 @@ pub(super) fn read_password(name: &str, terminal: &mut Terminal<'_>) -> Result<S
 fn read_hidden(prompt: &str, terminal: &mut Terminal<'_>) -> Result<String, CliError> {
     write!(terminal.err, "{prompt}")?;
     terminal.err.flush()?;
-    rpassword::read_password().map_err(|error| unreadable(&error))
+
+    // Under `su -c` there is no controlling terminal, which is the library's default.
+    let source = rpassword::ConfigBuilder::new()
+        .input_file_path("/dev/stdin")
+        .output_writer(&mut terminal.err);
+    rpassword::read_password_with_config(source.build()).map_err(|error| unreadable(&error))
 }
 
 fn unreadable(error: &io::Error) -> CliError {

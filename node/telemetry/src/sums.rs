@@ -49,19 +49,19 @@ impl<const N: usize> Sums<N> {
     pub(super) fn get(&self, index: usize) -> u64 {
         self.common.0[index]
             .load(Relaxed)
-            .wrapping_add(self.for_workers(index))
+            .wrapping_add(self.sum_over_workers(index))
     }
 
     pub(super) fn set(&self, index: usize, total: u64) {
-        self.common.0[index].store(total.wrapping_sub(self.for_workers(index)), Relaxed);
+        self.common.0[index].store(total.wrapping_sub(self.sum_over_workers(index)), Relaxed);
     }
 
     /// Raises a sum to at least `total`. Only for a sum from which nothing is subtracted.
     pub(super) fn raise_to(&self, index: usize, total: u64) {
-        self.common.0[index].fetch_max(total.saturating_sub(self.for_workers(index)), Relaxed);
+        self.common.0[index].fetch_max(total.saturating_sub(self.sum_over_workers(index)), Relaxed);
     }
 
-    fn for_workers(&self, index: usize) -> u64 {
+    fn sum_over_workers(&self, index: usize) -> u64 {
         self.by_worker.get().map_or(0, |rows| {
             rows.all()
                 .map(|row| row.0[index].load(Relaxed))

@@ -121,7 +121,7 @@ impl RequestStream {
 
     /// Returns the next batch of length-prefixed gRPC messages. `None` if there are none until more
     /// of the request body has arrived.
-    pub fn next(&mut self) -> Result<Option<Bytes>, CallRefusal> {
+    pub fn next_batch(&mut self) -> Result<Option<Bytes>, CallRefusal> {
         if let BodyForm::Grpc(lengths) = &mut self.form {
             let data = std::mem::take(&mut self.unread);
             return if lengths.are_within_bound(&data) {
@@ -211,7 +211,7 @@ impl RequestStream {
         self.push(Bytes::copy_from_slice(body));
         self.end();
         let mut whole = Vec::new();
-        while let Some(messages) = self.next()? {
+        while let Some(messages) = self.next_batch()? {
             whole.extend_from_slice(&messages);
         }
         Ok(whole.into())

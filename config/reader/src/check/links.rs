@@ -155,7 +155,8 @@ fn target_links(route: &Route, has_refusal: bool, listeners: &[Arc<ListenerConfi
     for target in targets {
         for variant in variants(route) {
             let link = |mark| BuildHasherDefault::<DefaultHasher>::new().hash_one((&target, mark));
-            let marks = Mark::new(variant, listeners).chain(has_refusal.then_some(Mark::REFUSAL));
+            let marks =
+                Mark::all_for_route(variant, listeners).chain(has_refusal.then_some(Mark::REFUSAL));
 
             links.extend(marks.map(|mark| Link::Protects(link(mark))));
             links.extend(Mark::lacked_by(variant, listeners).map(|mark| Link::Exposes(link(mark))));

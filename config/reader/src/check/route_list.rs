@@ -156,7 +156,7 @@ fn build(
     r: &mut ConfigReader<'_>,
 ) -> BuiltRoutes {
     let tables = part.take_route_tables(r);
-    let (routes, findings) = Findings::new(r, |r| {
+    let (routes, findings) = Findings::capture(r, |r| {
         let mut warned = BTreeSet::new();
 
         // With `collect`, the routes would reuse the much larger allocation of the tables.

@@ -92,7 +92,7 @@ pub(crate) fn check_problems(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOu
     let tallies = node.telemetry.problems.requests.all(now);
 
     let mut found = FoundProblems::default();
-    for_process(node, name, &mut last, &mut found);
+    add_process_problems(node, name, &mut last, &mut found);
     backups::report(node, name, &mut found);
     if let Some(cluster_node) = &node.cluster_node {
         cluster_node.report_problems(&mut found);
@@ -140,7 +140,7 @@ fn unverifiable_keys(node: &Node, last: &mut LastCheck) -> usize {
     last.unverifiable_keys.insert(known).0
 }
 
-fn for_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundProblems) {
+fn add_process_problems(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundProblems) {
     let is_changing = !node.status.is_started() || node.status.drain.is_announced();
     if let Some(obstacle) = node.status.obstacles().next() {
         found.add(

@@ -142,7 +142,7 @@ impl ClusterNode {
         let view = self.has_refusals().then(|| self.operator_view())?;
         self.exclusions
             .refusals()
-            .for_this_node(&view, self.is_linked.load(Relaxed))
+            .blocking_refusal(&view, self.is_linked.load(Relaxed))
             .map(|refusal| refusal.message.clone())
     }
 

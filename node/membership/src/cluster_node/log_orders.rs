@@ -33,6 +33,6 @@ impl PeerCall for LogLevelOrder {
 impl ClusterNode {
     /// Sends the order to all other live members. The body of each answer is a `LogLevelReport`.
     pub async fn order_log_levels(&self, order: &LogOrder) -> Vec<MemberAnswer> {
-        self.call_all(&LogLevelOrder(order.clone())).await
+        self.call_all(&LogLevelOrder(*order)).await
     }
 }

@@ -1,7 +1,7 @@
 //! The system's resolver configuration: the hosts file, the DNS servers and the search list.
 //!
 //! It is read for every query, as the C library does, because both files change when the machine
-//! moves to another network.
+//! moves to another network. `resolv-conf` 0.7 would drop a server such as `fe80::1%br-lan`.
 
 use cluster::{
     Disk,

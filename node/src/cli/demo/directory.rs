@@ -4,11 +4,15 @@
 use crate::cli::{CliContext, CliError, Exit, error};
 use cluster::World;
 use std::{
-    fs::{File, Permissions},
+    fs::{File, Permissions, remove_dir_all},
     io,
     os::unix::fs::PermissionsExt,
     path::Path,
 };
+
+/// How many times removing the directory is tried: a node that has not quite ended may still add a
+/// file.
+const REMOVE_ATTEMPTS: usize = 3;
 
 /// The demo's temporary directory, which only its user can read. It is removed when this is
 /// dropped.
@@ -64,6 +68,12 @@ pub(super) fn shell_word(path: &Path) -> String {
         path
     } else {
         format!("'{}'", path.replace('\'', r"'\''"))
+    }
+}
+
+impl Drop for DemoDirectory {
+    fn drop(&mut self) {
+        let _ = (0..REMOVE_ATTEMPTS).any(|_| remove_dir_all(self.path()).is_ok());
     }
 }
 

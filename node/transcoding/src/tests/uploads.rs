@@ -52,7 +52,7 @@ fn sent(stream: &mut RequestStream, data: Option<&[u8]>) -> Result<Vec<u8>, Call
         None => stream.end(),
     }
 
-    std::iter::from_fn(|| stream.next().transpose())
+    std::iter::from_fn(|| stream.next_batch().transpose())
         .collect::<Result<Vec<_>, _>>()
         .map(|batches| batches.concat())
 }
@@ -233,7 +233,7 @@ fn a_short_body_that_becomes_many_messages_is_not_translated_at_once() {
     let (_, mut stream) = stream(&uploads(), &format!("PUT /tracks/{}", "t".repeat(8000)));
     stream.push("{}".repeat(8000).into());
     let first = stream
-        .next()
+        .next_batch()
         .expect("the messages are right")
         .expect("there are some");
     assert!(first.len() < 2 * framing::BATCH, "{}", first.len());

@@ -160,7 +160,7 @@ pub(super) enum SpanKind {
     },
     /// A period in which the team's endpoints are down, or the team has made a mistake or lost its
     /// secret.
-    Symptom {
+    TeamOutage {
         team: usize,
     },
 }

@@ -385,7 +385,7 @@ impl Machines {
             if shim::elapsed() > until {
                 let mut ledger = self.ledger.lock();
                 let promise = if ledger.had(until, until, |kind| {
-                    matches!(kind, SpanKind::Symptom { .. })
+                    matches!(kind, SpanKind::TeamOutage { .. })
                 }) {
                     Promise::Teams
                 } else {

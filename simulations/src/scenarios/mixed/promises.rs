@@ -440,7 +440,7 @@ fn is_in_trouble(ledger: &Ledger, call: &Call) -> bool {
     ledger.had(
         call.sent.saturating_sub(RECOVERY),
         call.ended.unwrap_or(NEVER),
-        |kind| kind == SpanKind::Symptom { team: call.team },
+        |kind| kind == SpanKind::TeamOutage { team: call.team },
     )
 }
 
@@ -538,7 +538,7 @@ fn undo(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (site != Site::Right
         && !is_configured
         && !ledger.had(call.sent, call.sent, |kind| {
-            kind == SpanKind::Symptom { team: call.team }
+            kind == SpanKind::TeamOutage { team: call.team }
         }))
     .then(|| {
         Finding::new(

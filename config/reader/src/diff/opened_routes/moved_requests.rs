@@ -89,7 +89,7 @@ impl<'g> Search<'g> {
         let RouteMatcher { host, path, .. } = &*before.matcher;
         for after in self
             .indexes
-            .for_new()
+            .new_index()
             .competing(host, path, &mut self.steps)
         {
             if self.judge.can_expose(after) && self.judge.is_loss(before, after) {
@@ -167,7 +167,7 @@ impl<'g> Search<'g> {
 
         let mut new_winners =
             self.indexes
-                .for_new()
+                .new_index()
                 .overlapping(host, &common.path, &mut self.steps);
         new_winners.retain(|route| new.routes.precedes(route, after));
 
@@ -206,7 +206,7 @@ impl<'g> Indexes<'g> {
         }
     }
 
-    fn for_new(&self) -> &RouteIndex<'g> {
+    fn new_index(&self) -> &RouteIndex<'g> {
         self.of_new
             .get_or_init(|| RouteIndex::new(&routes_near(self.new_gateway, &self.changed)))
     }

@@ -197,7 +197,7 @@ impl Comparison<'_> {
 
     async fn fetch(&mut self, page: &str, of: &[u8]) -> Result<Bytes, String> {
         let query = RecordQuery {
-            part: self.pace.path(page).into(),
+            part: self.pace.path(page),
             items: of.to_vec(),
         };
 

@@ -251,7 +251,7 @@ impl Operator {
         let has_documents = self.machines.plan.has_documents;
         let nodes = self.running();
         let kind = self.rng.below(3);
-        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
+        let error = self.ledger.lock().begin(SpanKind::TeamOutage { team });
         let lacking = if has_documents && kind == 0 && nodes.len() > 1 {
             vec![self.return_without_new_secret(team).await]
         } else {

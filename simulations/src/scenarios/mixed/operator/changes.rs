@@ -292,7 +292,7 @@ impl Operator {
             .expect("the slot has a route")
             .site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
 
-        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
+        let error = self.ledger.lock().begin(SpanKind::TeamOutage { team });
         let ledger = self.ledger.clone();
         let is_stored = self.rng.one_in(2);
 
@@ -424,7 +424,7 @@ impl Operator {
     pub(super) async fn rename(&mut self, team: usize) {
         let before = self.current(team);
         let node = self.some_node();
-        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
+        let error = self.ledger.lock().begin(SpanKind::TeamOutage { team });
         self.ledger.lock().is_away[team] = true;
         self.send_all((0..SLOTS.len()).map(|slot| Call {
             method: Method::POST,

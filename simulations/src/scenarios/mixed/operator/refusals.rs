@@ -103,7 +103,7 @@ impl Operator {
             );
         }
 
-        let error = self.ledger.lock().begin(SpanKind::Symptom { team });
+        let error = self.ledger.lock().begin(SpanKind::TeamOutage { team });
         self.ledger.lock().offer(&next);
         let accepts = self.rng.one_in(3);
         let reply = self

@@ -268,7 +268,7 @@ fn an_answer_must_not_come_from_an_endpoint_that_no_route_has() {
 fn a_request_may_fail_for_the_trouble_of_its_own_team_and_not_for_that_of_the_other() {
     let check = |team| {
         symptoms(&[], |ledger| {
-            ledger.begin(SpanKind::Symptom { team });
+            ledger.begin(SpanKind::TeamOutage { team });
             answered(ledger, read(Who::Ann), s(1), 503, Value::Null);
         })
     };

@@ -73,7 +73,10 @@ impl Identity {
             JoinMethod::Token(token) => (CertificateSource::Token(token), None),
         };
 
-        let spare_token = unused_token.filter(|_| matches!(source, CertificateSource::Cluster(_)));
+        let spare_token = match source {
+            CertificateSource::Cluster(_) => unused_token,
+            _ => None,
+        };
         let identity = Self {
             source: Mutex::new(source),
             authenticator,

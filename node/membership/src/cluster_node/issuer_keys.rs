@@ -46,7 +46,7 @@ impl PeerCall for KeysQuery {
 
         Ok(Json(match served.ok_or(Declined::Unknown)? {
             Ok(fetched) => KeysReply::Keys {
-                set: String::from_utf8(fetched.source).map_err(|_| Declined::Unknown)?,
+                set: String::from_utf8(fetched.source).or(Err(Declined::Unknown))?,
                 lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
             },
             Err(error) => KeysReply::Error(error.to_string()),

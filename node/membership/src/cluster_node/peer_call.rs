@@ -313,8 +313,10 @@ impl ClusterNode {
         let Some(timeout) = timeout else {
             return Ok(sent.await?);
         };
-        let reply = tokio::time::timeout(timeout + self.extra_answer_time, sent).await;
-        Ok(reply.map_err(|_| CallError::TimedOut)??)
+        match tokio::time::timeout(timeout + self.extra_answer_time, sent).await {
+            Ok(reply) => Ok(reply?),
+            Err(_elapsed) => Err(CallError::TimedOut),
+        }
     }
 
     /// Sends a request towards its member, over the nearest peer first, until one responds. It does

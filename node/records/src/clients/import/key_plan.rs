@@ -9,7 +9,7 @@ use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId},
     record_content::{
         API_KEY_PROOF_GROUP, ApiKeyProof, CLIENT_PROFILE_GROUP, ClientProfile, FILE_TERMS_GROUP,
-        FileTerms, ImportedTerms, OPERATOR_TERMS_GROUP, OperatorTerms, from_json, to_json,
+        FileTerms, Hold, ImportedTerms, OPERATOR_TERMS_GROUP, OperatorTerms, from_json, to_json,
     },
 };
 use api::clients::import::{ImportedKeyReport, KeyOutcome, KeyToImport};
@@ -170,6 +170,7 @@ impl Planner<'_> {
         let KeyRecord { id, proof, terms } = record;
         let client: Arc<str> = key.client.as_str().into();
         let mut groups = Vec::new();
+        let mut after = terms.clone();
 
         // A new name at the source must not undo what an operator has done to the client.
         if *proof.owner != *owner.to_string() {
@@ -188,15 +189,17 @@ impl Planner<'_> {
                         ..proof.clone()
                     };
                     groups.push((API_KEY_PROOF_GROUP, to_json(&moved)));
-                    groups.extend(self.hold_if_disabled(Some(*id), owner));
+
+                    let stored = self.record(id.record_id());
+                    match stored.as_ref().and_then(|key| Hold::from_record(key).owner) {
+                        Some(holder) => after.has_left_disabled_client = holder != moved.owner,
+                        None => groups.extend(self.hold_if_disabled(stored.as_ref(), owner)),
+                    }
                 }
             }
         }
 
-        let after = ImportedTerms {
-            file: file_terms(key, terms.file.clone(), self.now())?,
-            ..terms.clone()
-        };
+        after.file = file_terms(key, terms.file.clone(), self.now())?;
         *detail = detail.take().or_else(|| override_warning(&after, &client));
         if after.file != terms.file {
             groups.push((FILE_TERMS_GROUP, to_json(&after.file)));
@@ -253,7 +256,7 @@ impl Planner<'_> {
     }
 
     /// Returns the groups that tie a key to its new client, if an operator has disabled that.
-    fn hold_if_disabled(&self, key: Option<ApiKeyId>, owner: RecordId) -> Vec<(u32, Bytes)> {
+    fn hold_if_disabled(&self, key: Option<&Record>, owner: RecordId) -> Vec<(u32, Bytes)> {
         if !self
             .record(owner)
             .is_some_and(|client| is_disabled(&client))
@@ -261,8 +264,7 @@ impl Planner<'_> {
             return Vec::new();
         }
 
-        let record = key.and_then(|id| self.record(id.record_id()));
-        holds::hold(record.as_ref(), owner)
+        holds::hold(key, owner)
     }
 
     fn check_source(&self, record: &KeyRecord) -> Result<(), ChangeError> {

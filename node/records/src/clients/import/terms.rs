@@ -50,6 +50,13 @@ pub(super) fn file_terms(
 
 /// Says where an operator has allowed more than the file, or set something else.
 pub(super) fn override_warning(terms: &ImportedTerms, client: &str) -> Option<String> {
+    if terms.has_left_disabled_client {
+        return Some(format!(
+            "a key of client `{client}` is disabled, because an operator disabled its earlier \
+             client; to use it, run `shoal keys change ID --enable`"
+        ));
+    }
+
     let (file, in_effect) = (&terms.file, terms.in_effect());
     if file.state.is_disabled() && !in_effect.disabled {
         return Some(format!(

@@ -206,7 +206,9 @@ fn a_key_that_an_import_elsewhere_takes_from_a_disabled_client_is_refused_until_
             assert_eq!(to.client_of("abc"), None, "{steps_here} | {steps_there}");
         }
 
-        here.import(json!([key_of("bolt", "abc")]));
+        let batch = json!({ "source": "kong", "keys": [key_of("bolt", "abc")] });
+        let (plan, ..) = apply(&here.records, change(batch), &"ana".into()).unwrap();
+        assert!(plan.keys[0].detail.as_ref().unwrap().contains("disabled"));
         assert_eq!(here.client_of("abc"), None);
 
         let (enabled, ana) = (json!({ "disabled": false }), "ana".into());

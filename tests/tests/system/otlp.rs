@@ -8,7 +8,7 @@ use shoal_tests::{
     grpc_endpoint::{CallForm, GrpcEndpoint, Step, gateway_before},
     http2::{self, H2Caller, H2Origin},
     ports::unused_address,
-    setups::otlp::{of, traces_to},
+    setups::otlp::{spans_named, traces_to},
     traced_shop::TracedShop,
 };
 use std::collections::HashMap;
@@ -80,8 +80,8 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
             .await;
         assert_one_tree(&spans);
 
-        let server = of(&spans, "shoal", "GET /items/{id}")[0];
-        let attempt = of(&spans, "shoal", "GET")[0];
+        let server = spans_named(&spans, "shoal", "GET /items/{id}")[0];
+        let attempt = spans_named(&spans, "shoal", "GET")[0];
         assert_eq!(
             (spans.len(), &server["kind"], &attempt["kind"]),
             (4, &2.into(), &3.into()),
@@ -89,9 +89,15 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
         );
         assert_eq!(
             (&server["parent"], &attempt["parent"]),
-            (&of(&spans, "caller", "call")[0]["id"], &server["id"])
+            (
+                &spans_named(&spans, "caller", "call")[0]["id"],
+                &server["id"]
+            )
         );
-        assert_eq!(of(&spans, "service", "serve")[0]["parent"], attempt["id"]);
+        assert_eq!(
+            spans_named(&spans, "service", "serve")[0]["parent"],
+            attempt["id"]
+        );
 
         for (name, expected) in [
             ("http.request.method", "GET"),
@@ -137,8 +143,8 @@ async fn every_attempt_has_a_span_of_its_own_that_its_endpoint_knows() {
         .await;
     assert_one_tree(&spans);
 
-    let attempts = of(&spans, "shoal", "GET");
-    let served = of(&spans, "service", "serve");
+    let attempts = spans_named(&spans, "shoal", "GET");
+    let served = spans_named(&spans, "service", "serve");
     assert_eq!((attempts.len(), served.len()), (2, 2), "{spans:#?}");
 
     let attribute = |at: usize, name: &str| attempts[at]["attributes"][name].as_str();
@@ -219,7 +225,7 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
             .partition(|item| item.get("body").is_some());
         let record = &records[0];
 
-        let server = of(&spans, "shoal", "GET /items/{id}")[0];
+        let server = spans_named(&spans, "shoal", "GET /items/{id}")[0];
         assert_eq!(
             (&record["trace"], &record["id"], &record["resource"]),
             (&server["trace"], &server["id"], &server["resource"])
@@ -318,7 +324,7 @@ async fn the_span_of_a_grpc_call_has_its_method_and_status() {
     let spans = shop.collected().await;
     assert_eq!(spans.len(), 2, "{spans:#?}");
 
-    for span in of(&spans, "shoal", "shop.Orders/Get") {
+    for span in spans_named(&spans, "shoal", "shop.Orders/Get") {
         let expected = [
             ("rpc.system.name", "grpc"),
             ("rpc.method", "shop.Orders/Get"),
@@ -354,7 +360,7 @@ async fn spans_of_calls_by_json_and_grpc_web_have_the_method_and_its_error() {
 
         let spans = shop.collected().await;
         assert_eq!(
-            of(&spans, "shoal", "shop.Orders/Get").len(),
+            spans_named(&spans, "shoal", "shop.Orders/Get").len(),
             2,
             "{spans:#?}"
         );
@@ -400,7 +406,7 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
         .await;
     assert_one_tree(&spans);
 
-    let attempts = of(&spans, "shoal", "GET");
+    let attempts = spans_named(&spans, "shoal", "GET");
     assert_eq!(
         attempts
             .iter()
@@ -410,12 +416,12 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
     );
 
     for call in [
-        of(&spans, "shoal", "authorize gate")[0],
-        of(&spans, "shoal", "process check")[0],
+        spans_named(&spans, "shoal", "authorize gate")[0],
+        spans_named(&spans, "shoal", "process check")[0],
         attempts[2],
     ] {
         assert_eq!(
-            of(&spans, "service", "serve")
+            spans_named(&spans, "service", "serve")
                 .iter()
                 .filter(|span| span["parent"] == call["id"])
                 .count(),
@@ -425,7 +431,7 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
     }
 
     assert_eq!(
-        of(&spans, "shoal", "GET /items")[0]["attributes"]["coding"],
+        spans_named(&spans, "shoal", "GET /items")[0]["attributes"]["coding"],
         "identity"
     );
 }

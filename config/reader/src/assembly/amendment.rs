@@ -11,7 +11,7 @@
 mod assembled;
 
 use super::{DocumentCache, NodeValues, Outcome, Sources, read_and_check};
-use crate::{LoadResult, check::Link};
+use crate::{assembly::LoadResult, check::Link};
 use assembled::Assembled;
 use config::{
     CarriedFiles, ConfigProblem, ConfigSource, Document, MAIN_DOCUMENT, Route, is_among,

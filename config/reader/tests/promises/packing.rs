@@ -27,8 +27,8 @@ fn includes_and_public_files_travel_and_secrets_do_not() {
 
     let service = r#"
         [service.a]
-        tls = { ca = "../../ca.pem", cert = "../../cert.pem", key = "../../key.pem" }
-        grpc = { proto = "a.proto", include = "../../lib" }
+        tls = { ca = "../ca.pem", cert = "../cert.pem", key = "../key.pem" }
+        grpc = { proto = "a.proto", include = "../lib" }
     "#;
 
     let mut files = vec![("shop/shop.toml", main), ("shop/more/a.toml", service)];
@@ -108,8 +108,8 @@ fn only_what_cannot_travel_keeps_a_file_from_being_packed() {
     for (text, other, expected) in [
         ("[[route]]\nservice = \"none\"\nmatch = ", "", &[][..]),
         ("redis.ca = \"missing\"", "", &["d/a.toml:1:12 E3001"]),
-        ("redis.ca = \"../../b\"", "", &["d/a.toml:1:12 E3007"]),
-        ("include = [\"../../b\"]", "", &["d/../b:1:1 E3007"]),
+        ("redis.ca = \"../b\"", "", &["d/a.toml:1:12 E3007"]),
+        ("include = [\"../b\"]", "", &["d/../b:1:1 E3007"]),
         (
             "redis.ca = \"b\"",
             "-----BEGIN CERTIFICATE-----\n-----BEGIN EC PRIVATE KEY-----",

@@ -3,7 +3,7 @@
 
 use super::Names;
 use crate::{
-    LoadResult,
+    assembly::LoadResult,
     assembly::{DocumentCache, NodeValues, Outcome},
     check::Link,
 };

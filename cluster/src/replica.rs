@@ -20,7 +20,7 @@ mod tests;
 
 pub use digest::BRANCHES;
 pub use record::{
-    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, FILE_TERMS_GROUP, LostEdit, OPERATOR_ENV,
+    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, FILE_TERMS_GROUP, HOLD_GROUP, LostEdit, OPERATOR_ENV,
     OPERATOR_TERMS_GROUP, Record, RecordEnd, RecordGroup, RecordId, RecordKind,
 };
 pub use retention::{

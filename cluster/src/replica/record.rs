@@ -40,6 +40,9 @@ pub const FILE_TERMS_GROUP: u32 = 3;
 /// The number of the field group that holds what operators have decided about an imported key.
 pub const OPERATOR_TERMS_GROUP: u32 = 4;
 
+/// The number of the field group that ties an imported key to its disabled client.
+pub const HOLD_GROUP: u32 = 5;
+
 impl RecordKind {
     pub const CLIENT: Self = Self(1);
     pub const API_KEY: Self = Self(2);
@@ -252,6 +255,11 @@ impl Record {
             is_kept: bool,
         }
 
+        #[derive(Deserialize)]
+        struct Hold {
+            owner: Option<String>,
+        }
+
         let (RecordKind::API_KEY, Some(file)) = (self.kind, self.content(FILE_TERMS_GROUP)) else {
             return false;
         };
@@ -260,6 +268,9 @@ impl Record {
             || self
                 .content(OPERATOR_TERMS_GROUP)
                 .is_some_and(|terms| *terms != "{}")
+            || self.content(HOLD_GROUP).is_some_and(|hold| {
+                serde_json::from_slice(hold).is_ok_and(|hold: Hold| hold.owner.is_some())
+            })
             || serde_json::from_slice(file).is_ok_and(|file: FileTerms| file.is_kept)
     }
 

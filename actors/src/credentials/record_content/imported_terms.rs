@@ -12,10 +12,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::sync::Arc;
 
-pub use cluster::replica::{FILE_TERMS_GROUP, OPERATOR_TERMS_GROUP};
-
-/// The number of the field group that holds an imported key's [`Hold`].
-pub const HOLD_GROUP: u32 = 5;
+pub use cluster::replica::{FILE_TERMS_GROUP, HOLD_GROUP, OPERATOR_TERMS_GROUP};
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ImportedTerms {

@@ -11,11 +11,13 @@
 //! verifies signed request bodies, `certificate` maps a client certificate to a client, and
 //! `session` handles browser logins. `login_throttle` is independent of the others. The node's
 //! `request/admit/identify.rs` calls these modules for each request that needs credentials, and
-//! last `client_link`, which applies `clients` of the provider.
+//! last `client_link`, which applies `clients` of the provider. `assumed` stands in for a credential
+//! in tests of a configuration.
 
 pub mod accounts;
 mod api_key_format;
 pub mod api_keys;
+pub mod assumed;
 pub mod caller_name;
 pub mod certificate;
 pub mod claims;

@@ -7,7 +7,7 @@
 use crate::names::{glob, is_valid_name};
 use fnv::FnvHasher;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::Hasher,
     io,
     path::{Path, PathBuf},
@@ -228,6 +228,13 @@ pub fn normalize(path: &str) -> Option<String> {
     (!path.starts_with('/')).then(|| parts.join("/"))
 }
 
+/// Returns the files and folders directly in `directory`, given the paths of all files.
+pub fn entries_of<'p>(directory: &Path, files: impl Iterator<Item = &'p Path>) -> Vec<PathBuf> {
+    let names = files.filter_map(|file| file.strip_prefix(directory).ok()?.iter().next());
+    let names: BTreeSet<_> = names.collect();
+    names.into_iter().map(|name| directory.join(name)).collect()
+}
+
 /// Files that are held in memory. The content of a path never changes.
 pub type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
 
@@ -294,13 +301,13 @@ impl CarriedFiles {
             .map(|content| &**content)
     }
 
-    /// Lists the files in a folder of a document.
+    /// Lists the files and folders in a folder of a document.
     pub fn list(&self, directory: &Path) -> Option<Vec<PathBuf>> {
         let (document, directory) = split_document_path(directory)?;
-        let files = self.content(document)?.files.keys().filter(|file| {
-            file.rsplit_once('/').map_or("", |(directory, _)| directory) == directory
-        });
-        Some(files.map(|file| document_path(document, file)).collect())
+        let files = self.content(document)?.files.keys();
+        let entries = entries_of(Path::new(directory), files.map(|file| Path::new(&**file)));
+        let paths = entries.iter().filter_map(|entry| entry.to_str());
+        Some(paths.map(|entry| document_path(document, entry)).collect())
     }
 
     /// Returns a copy with only those files of configuration documents that `paths` names. Settings

@@ -50,6 +50,7 @@ mod quota;
 pub mod recording_source;
 mod request_values;
 mod revision;
+mod route_test;
 pub mod routing_table;
 mod secret;
 pub mod source;
@@ -103,12 +104,15 @@ pub use request_values::{
     ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named, php_name,
 };
 pub use revision::Revision;
+pub use route_test::{
+    AssumedCaller, Expectations, ExpectedHeader, GivenAnswer, GivenAnswers, RouteTest, TestResult,
+};
 pub use routing_table::{
     MismatchObserver, PrecedenceReason, RouteAlternative, RouteMismatch, RoutingRequest,
     RoutingTable, lower_case,
 };
 pub use secret::Secret;
-pub use source::{ConfigSource, OsSource};
+pub use source::{Assumption, ConfigSource, OsSource};
 pub use source_text::{SourceLocation, strip_bom};
 pub use units::{ByteSize, NO_TIMEOUT, Rate, Ratio, UnitError, format_duration, parse_duration};
 pub use unix_time::{unix_millis, unix_seconds, unix_time};

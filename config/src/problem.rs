@@ -123,10 +123,7 @@ impl ConfigProblem {
         };
         let message = format!("internal error while reading the configuration: {why}");
         let help = "undo the last change, and report this as a bug";
-        Self {
-            severity: Severity::Error,
-            ..Self::warning(codes::READING_FAILED, place, message, help)
-        }
+        Self::error(codes::READING_FAILED, place, message, help)
     }
 
     /// Creates an error that a comparison of two configurations has found. It is reported at
@@ -139,8 +136,14 @@ impl ConfigProblem {
         help: &str,
     ) -> Self {
         Self {
-            severity: Severity::Error,
             also: vec![other],
+            ..Self::error(code, place, message, help)
+        }
+    }
+
+    pub fn error(code: &'static str, place: SourceLocation, message: String, help: &str) -> Self {
+        Self {
+            severity: Severity::Error,
             ..Self::warning(code, place, message, help)
         }
     }

@@ -178,4 +178,8 @@ impl ConfigSource for RecordingSource<'_> {
     fn has_external_values(&self) -> bool {
         self.source.has_external_values()
     }
+
+    fn assume(&self, assumption: crate::Assumption) {
+        self.source.assume(assumption);
+    }
 }

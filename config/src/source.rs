@@ -5,7 +5,8 @@
 
 use crate::allowances::follow_links;
 use std::{
-    collections::BTreeMap,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
 };
@@ -13,7 +14,7 @@ use std::{
 /// Gives access to files and environment variables.
 pub trait ConfigSource {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
-    /// Lists the files in a folder, in any order. The paths include the folder.
+    /// Lists the files and folders in a folder, in any order. The paths include the folder.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
     fn env(&self, name: &str) -> Option<String>;
     /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If a
@@ -26,6 +27,16 @@ pub trait ConfigSource {
     fn has_external_values(&self) -> bool {
         true
     }
+    /// Is told of each reference that is assumed to be correct.
+    fn assume(&self, _assumption: Assumption) {}
+}
+
+/// A variable or a file that a check has had to do without.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Assumption {
+    Value(String),
+    /// One that decides what happens to requests, such as the networks of a route.
+    Rule(String),
 }
 
 /// Files of this machine, with environment variables that were captured before.
@@ -90,6 +101,52 @@ impl ConfigSource for WithoutExternalValues<'_> {
     }
 }
 
+/// A configuration source like another one, but which assumes that missing variables, and all secrets
+/// and certificates, exist.
+pub struct WithoutSecrets<'s> {
+    source: &'s dyn ConfigSource,
+    assumed: RefCell<BTreeSet<Assumption>>,
+}
+
+impl<'s> WithoutSecrets<'s> {
+    pub fn new(source: &'s dyn ConfigSource) -> Self {
+        Self {
+            source,
+            assumed: RefCell::default(),
+        }
+    }
+
+    pub fn into_assumptions(self) -> BTreeSet<Assumption> {
+        self.assumed.into_inner()
+    }
+}
+
+impl ConfigSource for WithoutSecrets<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.source.read(path)
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.source.list(directory)
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        self.source.env(name)
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.source.real_path(path)
+    }
+
+    fn has_external_values(&self) -> bool {
+        false
+    }
+
+    fn assume(&self, assumption: Assumption) {
+        self.assumed.borrow_mut().insert(assumption);
+    }
+}
+
 /// A configuration source with the environment variables of another source, and none of its files.
 pub struct OnlyVariables<'s>(pub &'s dyn ConfigSource);
 
@@ -108,6 +165,10 @@ impl ConfigSource for OnlyVariables<'_> {
 
     fn has_external_values(&self) -> bool {
         false
+    }
+
+    fn assume(&self, assumption: Assumption) {
+        self.0.assume(assumption);
     }
 }
 

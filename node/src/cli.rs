@@ -40,6 +40,7 @@ mod log;
 mod man;
 mod members;
 mod mirror;
+mod offline;
 mod password;
 mod proxy;
 mod queues;

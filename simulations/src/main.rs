@@ -183,7 +183,10 @@ struct TrialCommand {
 
 #[derive(Args)]
 struct TrialArgs {
-    /// Configuration to run; the default is an example
+    /// Directory of documents to run
+    #[arg(value_name = "DIR")]
+    documents: Option<PathBuf>,
+    /// Configuration to run, or with a directory the file of a node; the default is an example
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     file: Option<PathBuf>,
     /// Determines all random choices
@@ -438,7 +441,7 @@ fn run_and_print(
 fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError> {
     let options = TrialOptions::read(
         scene,
-        args.file.as_deref(),
+        (args.documents.as_deref(), args.file.as_deref()),
         environment(),
         args.nodes.into(),
         args.without,

@@ -120,6 +120,7 @@ mod journeys {
     mod revoked_streams;
     mod route_answers;
     mod route_choices;
+    mod route_tests;
     mod routing;
     mod rules;
     mod signatures;

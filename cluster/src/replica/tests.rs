@@ -517,6 +517,23 @@ fn ended_records_are_removed_in_two_steps() {
 }
 
 #[test]
+fn an_expired_key_stays_while_its_disabled_client_holds_it() {
+    let mut a = Node::new("a");
+    for (name, hold) in [(1, r#"{"owner":"acme"}"#), (2, "{}")] {
+        let groups = [
+            (API_KEY_PROOF_GROUP, "proof"),
+            (FILE_TERMS_GROUP, r#"{"expires":1700000001000}"#),
+            (HOLD_GROUP, hold),
+        ];
+        a.edit(edit(name, &groups, false), 0);
+    }
+
+    a.replica.remove_expired(wall(1_000 * 24 * HOUR), true);
+    let is_kept = [1, 2].map(|name| a.replica.get(id(name)).is_some());
+    assert_eq!(is_kept, [true, false]);
+}
+
+#[test]
 fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
     const DAY: u64 = 24 * HOUR;
 

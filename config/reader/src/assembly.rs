@@ -93,6 +93,16 @@ impl Assembler {
         self.check_change(documents, &[])
     }
 
+    /// Checks documents as `check_documents` does, but with the variables that `source` has.
+    pub fn check_with_variables(documents: &[Document], source: &dyn ConfigSource) -> LoadResult {
+        let sources = Sources {
+            documents: Some(documents),
+            ..Sources::from_source(OwnFile::OfAnyNode)
+        };
+        let cache = &mut DocumentCache::default();
+        assemble(sources, &OnlyVariables(source), cache).0
+    }
+
     /// Checks documents as `check_documents` does, and reports a clash between two documents at the
     /// one in `changed`, which is sorted.
     pub fn check_change(&mut self, documents: &[Document], changed: &[Arc<str>]) -> LoadResult {

@@ -41,6 +41,7 @@ pub(crate) mod queue;
 pub(crate) mod reader;
 pub(crate) mod reference;
 mod route;
+pub(crate) mod route_test;
 mod section;
 mod service;
 pub(crate) mod text;
@@ -82,6 +83,7 @@ use node::DrillsTable;
 use processor::ProcessorTable;
 use queue::QueueTable;
 use reader::SharedStr;
+use route_test::TestTable;
 use section::section;
 use tokens::TokensTable;
 use tunnel::TunnelRoute;
@@ -96,9 +98,9 @@ section! {
     Root {
         /// Version of the configuration format.
         version: FormatVersion,
-        /// Other configuration files to include, such as `["routes.d/*.toml"]`. `*` is allowed only
-        /// in the file name; matching files are read in alphabetical order. Included files cannot
-        /// include others.
+        /// Other configuration files to include, such as `["routes.d/*.toml"]`. `*` stands for a
+        /// part of the name of a file or a folder; matching files are read in alphabetical order.
+        /// Included files cannot include others.
         include: SpannedList<SharedStr> = [],
         /// Settings of this node: its name, location, state directory and resource limits.
         node: NodeTable,
@@ -166,6 +168,9 @@ section! {
         telemetry: TelemetryTable,
         /// Fault injection, for testing how the node recovers from failures.
         drills: DrillsTable,
+        /// A [test](ci.md): a request, who sends it, and what has to happen. `shoal check` and
+        /// `shoal apply` run the tests. Their values cannot come from variables.
+        test: SpannedList<TestTable> = [],
     }
 }
 

@@ -6,7 +6,8 @@
 //! finds contradictions between values. All problems are reported at once, and there is a
 //! configuration only if none is an error.
 //!
-//! Other crates use what the root exports. The public modules are for `translate`.
+//! Other crates use what the root exports. The public modules, except `directory`, are for
+//! `translate`.
 //!
 //! Invariants:
 //!
@@ -19,12 +20,14 @@ mod assembly;
 mod bypass;
 pub mod check;
 mod diff;
+pub mod directory;
 pub mod file;
 mod findings;
 mod loader;
 mod own_pages;
 mod ownership;
 mod pack;
+mod route_tests;
 mod sections;
 pub mod shared_definitions;
 
@@ -37,3 +40,4 @@ pub use diff::{
 pub use file::{json_schema::json_schema, manual::manual};
 pub use ownership::{ownership_violations, ownership_violations_of_undo};
 pub use pack::{PackedDocument, pack_document};
+pub use route_tests::{ReadTests, read_tests};

@@ -71,6 +71,14 @@ impl<'r, 's> FileLoader<'r, 's> {
         self.loaded
     }
 
+    /// Reads files without following their includes.
+    pub(crate) fn load_each(mut self, files: &[&(PathBuf, Arc<str>)]) -> LoadedFiles {
+        for (path, text) in files {
+            self.load_file(path, text.as_bytes().to_vec());
+        }
+        self.loaded
+    }
+
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
         let file = self.load_file(path, content);
         if self.reader.texts.is_blank(file) {
@@ -121,50 +129,54 @@ impl<'r, 's> FileLoader<'r, 's> {
 
     /// Returns the files that match the pattern of an include, sorted by name.
     fn included_files(&mut self, pattern: &Spanned<Arc<str>>) -> Vec<PathBuf> {
-        let (directory, name) = pattern.rsplit_once('/').unwrap_or(("", pattern));
-        if directory.contains('*') || name.is_empty() || pattern.contains("**") {
+        // The names from the first one with `*` on are searched for.
+        let star = pattern.find('*');
+        let searched = star.map_or(pattern.len(), |star| {
+            pattern[..star].rfind('/').map_or(0, |slash| slash + 1)
+        });
+        let (start, searched) = pattern.split_at(searched);
+        let has_empty_name = || searched.split('/').any(|it| matches!(it, "" | "." | ".."));
+        if pattern.is_empty()
+            || pattern.ends_with('/')
+            || pattern.contains("**")
+            || star.is_some() && has_empty_name()
+        {
             let problem = self.reader.problems.error(
                 codes::BAD_INCLUDE,
                 pattern.at,
                 format!("invalid include pattern `{}`", pattern.value),
             );
-            problem.help("use `*` only in the file name, for example \"routes.d/*.toml\"");
+            problem.help("use `*` for a part of one name, for example \"teams/*/routes.toml\"");
             return Vec::new();
         }
 
-        let path = match self.role {
-            FileRole::Document(_) => self.reader.resolve_in_document(pattern, pattern.at),
-            _ => Some(self.reader.resolve_from(pattern.at.file, pattern)),
+        let start = if self.reader.is_in_document(pattern.at) {
+            self.reader.resolve_in_document(start, pattern.at)
+        } else {
+            Some(self.reader.resolve_from(pattern.at.file, start))
         };
-
-        let Some(path) = path else { return Vec::new() };
-        if !name.contains('*') {
-            return vec![path];
+        let Some(start) = start else {
+            return Vec::new();
+        };
+        if star.is_none() {
+            return vec![start];
         }
 
-        let directory = path.parent().unwrap_or(Path::new("")).to_path_buf();
-        let mut found = match self.reader.list(&directory) {
-            Ok(listed) => listed,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => {
-                let message = format!(
-                    "cannot read `{}`: {}",
-                    directory.display(),
-                    io_error_text(&error)
-                );
-                self.reader
-                    .problems
-                    .error(codes::UNREADABLE_FILE, pattern.at, message);
-                return Vec::new();
+        let mut found = vec![start.components().collect::<PathBuf>()];
+        for name in searched.split('/') {
+            let mut inner = Vec::new();
+            for directory in &found {
+                let Some(entries) = self.entries_named(directory, name, pattern.at) else {
+                    return Vec::new();
+                };
+                inner.extend(entries);
             }
-        };
+            found = inner;
+        }
 
-        found.retain(|path| {
-            path.file_name()
-                .and_then(|file| file.to_str())
-                .is_some_and(|file| !file.starts_with('.') && glob(name, file))
-        });
-
+        // A stored document may have a folder that its pattern matches.
+        let carried = &self.reader.carried;
+        found.retain(|path| !carried.covers(path) || carried.get(path).is_some());
         found.sort();
         if found.is_empty() {
             self.reader.problems.warning(
@@ -175,6 +187,31 @@ impl<'r, 's> FileLoader<'r, 's> {
         }
 
         found
+    }
+
+    /// Returns the entries of a directory whose names match `pattern`, or reports why it cannot be
+    /// read.
+    fn entries_named(&mut self, directory: &Path, pattern: &str, at: Span) -> Option<Vec<PathBuf>> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+
+        let mut entries = match self.reader.list(directory) {
+            Ok(entries) => entries,
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Vec::new(),
+            Err(error) => {
+                let why = io_error_text(&error);
+                let message = format!("cannot read `{}`: {why}", directory.display());
+                let problems = &mut self.reader.problems;
+                problems.error(codes::UNREADABLE_FILE, at, message);
+                return None;
+            }
+        };
+
+        entries.retain(|path| {
+            path.file_name()
+                .and_then(|name| name.to_str())
+                .is_some_and(|name| !name.starts_with('.') && glob(pattern, name))
+        });
+        Some(entries)
     }
 
     /// Loads one configuration file from its content, and returns the number by which spans refer

@@ -55,6 +55,9 @@ pub(crate) enum FileRole<'d> {
     /// A file that is being packed to be stored in the cluster as a document, whose name is not
     /// known yet.
     Draft,
+    /// Any file, read only for its `[[test]]`. No other role reads those, so a mistake in a test
+    /// stops neither a node nor a rollback.
+    Tests,
 }
 
 /// A cluster-wide configuration section, such as `[service]`, found in the node's local file.
@@ -73,7 +76,12 @@ impl FileRole<'_> {
         table: &mut DeTable<'_>,
         r: &mut ConfigReader<'_>,
     ) -> Vec<SharedSection> {
+        if self != Self::Tests {
+            table.remove("test");
+        }
+
         match self {
+            Self::Tests => keep_only::<Root>(table, &["include", "test"]),
             Self::Own => return shared_sections(file, table),
             Self::OwnBesideDocuments => {
                 let shared = shared_sections(file, table);
@@ -215,7 +223,7 @@ mod tests {
             &NODE_SECTIONS[..],
             &MAIN_SECTIONS,
             &DOCUMENT_SECTIONS,
-            &["version", "include"],
+            &["version", "include", "test"],
         ]
         .concat();
         keys.sort_unstable();

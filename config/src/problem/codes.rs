@@ -292,6 +292,16 @@ codes! {
     /// Anyone can create an account at Google, so its login alone restricts nobody. Name your
     /// domain with `claims = { hd = "example.com" }`, or admit all accounts with `hd = "*"`.
     OPEN_LOGIN = "E2078";
+    /// The request of a `[[test]]` is not handled as the test expects. Correct the configuration, or
+    /// change the test if the new behaviour is intended. `shoal explain` shows the steps.
+    TEST_FAILED = "E2081";
+    /// The result of a `[[test]]` depends on something that a test does not have, such as a real
+    /// credential, a secret, or the answer of a lookup. Such a test fails. Describe the caller in
+    /// `as`, and give answers in `answers`.
+    TEST_UNDECIDED = "E2082";
+    /// A token that is confined to some documents may test only their routes. Otherwise it could
+    /// keep other teams from changing theirs.
+    FOREIGN_TEST = "E2083";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the
     /// directory of the file that contains them. For a Key Vault secret, the message includes the
@@ -309,8 +319,8 @@ codes! {
     /// An included file has its own `include`. Only the main file may include other files, so that
     /// it lists every file that is read.
     NESTED_INCLUDE = "E3005";
-    /// An include pattern is invalid. `*` is only allowed in the file name, for example
-    /// `routes.d/*.toml`.
+    /// An include pattern is invalid. `*` stands for a part of one name, as in
+    /// `teams/*/routes.toml`, and there is no `**`.
     BAD_INCLUDE = "E3006";
     /// A file is outside the document's directory. A document bundles its included files and the
     /// public files that it references by relative path: `.proto` files, descriptor sets, CA

@@ -32,8 +32,7 @@ pub struct DocumentFiles {
     pub files: BTreeMap<Arc<str>, DocumentFile>,
 }
 
-/// Several configuration documents that are checked, tried and served as one change. Other
-/// documents stay as they are.
+/// Several configuration documents that are checked, tried and served as one change.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[serde(rename = "Folder")]
@@ -43,6 +42,10 @@ pub struct Directory {
     /// The configuration documents that the change removes, if they exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<Arc<str>>,
+    /// Whether the change also removes all other documents that the operator may change. Otherwise
+    /// they stay as they are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prune: bool,
     /// Preconditions by document name: the revision that the document has to be at, or `none` if it
     /// must not exist. Not checked for a document that is already served with the given content.
     #[serde(default)]

@@ -16,6 +16,8 @@ pub struct ChangeRequest {
     /// The configuration documents of an applied directory that are left out of `edits` because
     /// they are served already.
     pub unchanged: Vec<Arc<str>>,
+    /// The documents of the cluster that an applied directory lacks, and that stay.
+    pub unlisted: Vec<Arc<str>>,
     /// Whether all configuration documents of an applied directory are served already. `edits` then
     /// still has one of them, only so that there is a change to report on.
     pub is_served_already: bool,

@@ -1,11 +1,15 @@
 //! Reports what a proposed configuration change alters: as a whole, and for each configuration
 //! document.
 
-use crate::{ChangeRequest, draft::Draft, reports::draft_problems};
+use crate::{
+    ChangeRequest,
+    draft::Draft,
+    reports::{Headings, content_diff, draft_problems},
+};
 use api::documents::{ChangeReport, DocumentOutcome};
 use config::{ConfigDiff, GatewayConfig, ResourceChanges, SourceLocation};
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 use strum::{EnumIter, IntoEnumIterator};
@@ -118,12 +122,13 @@ impl Draft {
             documents: request
                 .is_of_several()
                 .then(|| self.outcomes(request, is_stored)),
+            unlisted: request.unlisted.clone(),
             ..ChangeReport::default()
         }
     }
 
     fn outcomes(&self, request: &ChangeRequest, is_stored: bool) -> Vec<DocumentOutcome> {
-        let mut diffs = self.diffs_by_document();
+        let mut diffs = diffs_by_document(&self.diff, [&self.old_gateway, &self.new_gateway]);
         let mut outcomes = Vec::new();
         for name in request.edits.keys().chain(&request.unchanged) {
             let diff = diffs.remove(&**name);
@@ -156,6 +161,7 @@ impl Draft {
             same: head.is_none_or(|head| head.revision.content.as_ref() == before),
             exists: before.is_some(),
             created: before.is_none() && head.is_some_and(|head| head.revision.content.is_some()),
+            removed: before.is_some() && head.is_some_and(|head| head.revision.content.is_none()),
             revision: match head {
                 Some(head) if is_stored => Some(head.id.short()),
                 _ => previous.clone(),
@@ -164,34 +170,81 @@ impl Draft {
             ..DocumentOutcome::default()
         }
     }
+}
 
-    /// Splits the diff of a proposed change by configuration document. A resource, such as a route,
-    /// that has moved counts for the document that has it now.
-    fn diffs_by_document(&self) -> BTreeMap<&str, ConfigDiff> {
-        let mut whole = self.diff.clone();
-        let mut diffs = BTreeMap::<&str, ConfigDiff>::new();
+/// Compares two sets of documents as a dry run does, without a cluster.
+pub fn compare_documents(old: &GatewayConfig, new: &GatewayConfig) -> ChangeReport {
+    let diff = config_reader::diff_of_change(old, new);
+    let mut diffs = diffs_by_document(&diff, [old, new]);
+    let all = old
+        .carried
+        .documents()
+        .iter()
+        .chain(new.carried.documents());
+    let names: BTreeSet<_> = all.map(|document| &document.name).collect();
 
-        for kind in ResourceKind::iter() {
-            let changes = std::mem::take(kind.changes_in(&mut whole));
-            for (document, changes) in split_by_owner(changes, &self.owners(kind)) {
-                *kind.changes_in(diffs.entry(document).or_default()) = changes;
-            }
+    let (mut text, mut outcomes) = (String::new(), Vec::new());
+    for name in names {
+        let [before, after] = [old, new].map(|it| it.carried.content(name).map(|it| &**it));
+        let same = before
+            .zip(after)
+            .is_some_and(|(a, b)| a.differs_only_in_line_ends(b));
+        if !same {
+            let headings = Headings {
+                directory: &format!("{name}/"),
+                before: "old",
+                after: "new",
+            };
+            text += &content_diff(before, after, &headings);
         }
 
-        diffs
+        let diff = diffs.remove(&**name);
+        outcomes.push(DocumentOutcome {
+            document: name.clone(),
+            same,
+            exists: before.is_some(),
+            created: before.is_none(),
+            removed: after.is_none(),
+            summary: diff.as_ref().map(ToString::to_string),
+            diff: diff.map(Into::into),
+            ..DocumentOutcome::default()
+        });
     }
 
-    /// Maps the name of each resource of one kind to the document that defines it after the change,
-    /// or else before it.
-    fn owners(&self, kind: ResourceKind) -> HashMap<&str, &str> {
-        let before = kind.definitions_in(&self.old_gateway);
-        let after = kind.definitions_in(&self.new_gateway);
-        before
-            .into_iter()
-            .chain(after)
-            .filter_map(|(name, place)| Some((name, place.document()?)))
-            .collect()
+    ChangeReport {
+        same: outcomes.iter().all(|outcome| outcome.same),
+        summary: diff.to_string(),
+        diff: diff.into(),
+        documents: Some(outcomes),
+        text_diff: Some(Some(text)),
+        ..ChangeReport::default()
     }
+}
+
+/// Splits the diff between an old and a new configuration by document. A resource, such as a route,
+/// that has moved counts for the document that has it now.
+fn diffs_by_document<'g>(
+    whole: &ConfigDiff,
+    old_and_new: [&'g GatewayConfig; 2],
+) -> BTreeMap<&'g str, ConfigDiff> {
+    let mut whole = whole.clone();
+    let mut diffs = BTreeMap::<&str, ConfigDiff>::new();
+
+    for kind in ResourceKind::iter() {
+        let definitions = old_and_new
+            .into_iter()
+            .flat_map(|it| kind.definitions_in(it));
+        let owners = definitions
+            .filter_map(|(name, place)| Some((name, place.document()?)))
+            .collect();
+
+        let changes = std::mem::take(kind.changes_in(&mut whole));
+        for (document, changes) in split_by_owner(changes, &owners) {
+            *kind.changes_in(diffs.entry(document).or_default()) = changes;
+        }
+    }
+
+    diffs
 }
 
 fn split_by_owner<'g>(

@@ -4,6 +4,7 @@
 use crate::{
     ChangeError, ChangeRequest, Documents, Expectation,
     composer::{Assembled, Unusable, Version},
+    route_tests::Tested,
     serving::Unprepared,
 };
 use cluster::documents::{
@@ -141,10 +142,17 @@ impl Documents {
         };
 
         self.check_confinement(request, &base, &contents, &old, &new.gateway)?;
-        let change = self.revisions(request, &base, &contents, &new.gateway, &diff.opened)?;
-
         let mut warnings = new.warnings;
         warnings.retain(|warning| concerns_any(warning, &changed));
+
+        // A viewer's tests could ask about values of this node, and a rollback is for emergencies.
+        if !is_same && !request.is_of_viewer && !request.is_rollback {
+            let versions = [(&base.contents, &old), (&contents, &new.gateway)];
+            let versions = versions.map(|(contents, gateway)| Tested { contents, gateway });
+            warnings.extend(self.run_tests(request, &changed, versions)?);
+        }
+
+        let change = self.revisions(request, &base, &contents, &new.gateway, &diff.opened)?;
         let why_impact_is_hidden =
             why_impact_is_hidden(request, &old, &new.gateway, uses_node_values);
 

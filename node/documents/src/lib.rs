@@ -21,6 +21,7 @@ mod members;
 mod problems;
 mod queue_owners;
 mod reports;
+mod route_tests;
 mod serving;
 pub mod spec;
 mod transfer;
@@ -32,6 +33,7 @@ mod upgrade;
 mod verdict;
 
 pub use change::{ChangeError, ChangeRequest, DocumentEdit, Expectation};
+pub use change_report::compare_documents;
 pub use composer::{Composer, OwnSource, Unusable};
 pub use follower::Follower;
 pub use reports::{draft_problems, hold_sentence};
@@ -45,7 +47,7 @@ use cluster::{
     log::{LogArea, LogLevel},
     offload,
 };
-use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
+use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig, RouteTest, TestResult};
 use live::{
     connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot,
     start_error::StartError, status::NodeStatus, supervision::Supervision,
@@ -74,6 +76,13 @@ pub trait ConfigurationHost: Send + Sync {
 
     /// Runs all steps that can fail in serving this configuration, and changes nothing.
     fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), StartError>>;
+
+    /// Runs tests on a configuration, apart from all that the node serves. Blocks.
+    fn run_tests(
+        &self,
+        gateway: &GatewayConfig,
+        tests: &[RouteTest],
+    ) -> Result<Vec<TestResult>, StartError>;
 
     /// Reports what this configuration would do with the recent requests of this node.
     fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>>;

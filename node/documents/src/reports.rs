@@ -498,11 +498,11 @@ impl Documents {
 }
 
 /// What the headings of a unified diff have besides the path of a file.
-struct Headings<'a> {
+pub(super) struct Headings<'a> {
     /// The prefix of each path.
-    directory: &'a str,
-    before: &'a str,
-    after: &'a str,
+    pub(super) directory: &'a str,
+    pub(super) before: &'a str,
+    pub(super) after: &'a str,
 }
 
 /// Says which files of two contents are compared with each other. A main file is compared with its
@@ -532,7 +532,7 @@ impl<'c> FileKey<'c> {
 }
 
 /// Returns a unified diff of two contents of a document.
-fn content_diff(
+pub(super) fn content_diff(
     before: Option<&DocumentContent>,
     after: Option<&DocumentContent>,
     headings: &Headings<'_>,

@@ -1,10 +1,11 @@
 //! Prepares a configuration as a starting node would, but binds no address and serves nothing.
-//! `shoal check` uses this to find the configuration's problems, and `shoal explain` to show how a
-//! request would be handled.
+//! `shoal check` uses this to find the configuration's problems, `shoal explain` to show how a
+//! request would be handled, and both `check` and `apply` to run its tests.
 
 mod certificate_warnings;
+mod stand_ins;
 
-use crate::rollout::{Preparation, Rollout};
+use crate::rollout::Preparation;
 use actors::{
     credentials::{
         api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault,
@@ -13,17 +14,18 @@ use actors::{
 };
 use admin::explain::{ExplainContext, ExplainRequest, Explanation, ListenerPorts};
 use cluster::World;
-use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};
+use config::{AuthMethod, ConfigProblem, GatewayConfig, RouteTest, SourceLocation, TestResult};
 use live::{
     auth::LiveAuthMethod,
     grpc_methods::GrpcMethods,
     listeners::ListenerSettings,
     snapshot::{SharedState, Snapshot},
-    start_error::{StartError, StartProblem},
+    start_error::{StartError, StartProblem, prepare_part},
 };
 use membership::{join_method::JoinMethodError, region_secret::RegionSecret};
 use outbound::{kubernetes::PodWatches, redis, upstream::Upstreams};
 use std::{
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -38,7 +40,8 @@ const LIMIT_KEYS: usize = 1;
 pub struct DryRun {
     world: Arc<dyn World>,
     limiter: Limiter,
-    rollout: Rollout,
+    snapshot: Arc<Snapshot>,
+    listeners: Vec<ListenerPorts>,
 }
 
 /// The problems and warnings found in the files that a configuration refers to.
@@ -64,7 +67,7 @@ struct ScratchState {
 }
 
 impl ScratchState {
-    fn new(world: Arc<dyn World>, gateway: &GatewayConfig) -> Self {
+    fn new(world: Arc<dyn World>) -> Self {
         Self {
             limiter: Limiter::new(limiter::LimiterOptions {
                 capacity: LIMIT_KEYS,
@@ -73,7 +76,8 @@ impl ScratchState {
             }),
             pods: PodWatches::new(world.clone()),
             world,
-            metrics: Arc::new(Metrics::new(gateway.telemetry.max_series)),
+            // Without room for series, routes create none in advance.
+            metrics: Arc::new(Metrics::new(0)),
             upstreams: Upstreams::default(),
             roots: SystemRoots::default(),
             keys: Arc::default(),
@@ -81,6 +85,10 @@ impl ScratchState {
     }
 
     fn prepare(&self, gateway: &Arc<GatewayConfig>) -> Preparation {
+        Preparation::new(gateway, &self.shared(), &[], None)
+    }
+
+    fn shared(&self) -> SharedState<'_> {
         let Self {
             world,
             limiter,
@@ -91,7 +99,7 @@ impl ScratchState {
             pods,
         } = self;
 
-        let shared = SharedState {
+        SharedState {
             upstreams,
             limiter,
             metrics,
@@ -101,15 +109,13 @@ impl ScratchState {
             pods,
             now: world.now(),
             previous: None,
-        };
-
-        Preparation::new(gateway, &shared, &[], None)
+        }
     }
 }
 
 /// Reads the files that a configuration refers to. Blocks.
 pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport {
-    let scratch = ScratchState::new(world.clone(), &gateway);
+    let scratch = ScratchState::new(world.clone());
     let wall = world.wall_time();
     let gateway = Arc::new(gateway);
     let prepared = scratch.prepare(&gateway);
@@ -254,50 +260,106 @@ impl DryRun {
     /// Prepares a configuration, and blocks on its files. Fails where [`start`](crate::startup::start)
     /// would, except for addresses that cannot be bound.
     pub fn new(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<Self, StartError> {
-        let scratch = ScratchState::new(world, &gateway);
+        let scratch = ScratchState::new(world);
         let rollout = scratch
             .prepare(&Arc::new(gateway))
             .into_rollout()?
             .require_admin_tls()?;
-        let ScratchState { world, limiter, .. } = scratch;
-        rollout.snapshot.activate_limits(&limiter, &*world);
+        Ok(Self::from_parts(
+            scratch,
+            rollout.snapshot,
+            rollout.listeners,
+        ))
+    }
 
-        Ok(Self {
+    /// Prepares a configuration without its certificates, keys and passwords, so that it verifies no
+    /// credential. Only the definitions of gRPC services are read from the disk.
+    pub fn without_secrets(
+        world: Arc<dyn World>,
+        gateway: &GatewayConfig,
+    ) -> Result<Self, StartError> {
+        let scratch = ScratchState::new(world.clone());
+        let disk = world.disk();
+        let read = |path: &Path| match path == stand_ins::NO_PASSWORDS {
+            true => Ok(Vec::new()),
+            false => (gateway.carried.read(path)).unwrap_or_else(|| disk.read(path)),
+        };
+
+        let stripped = Arc::new(stand_ins::without_secret_files(gateway));
+        let snapshot = prepare_part("the configuration", || {
+            Snapshot::prepare(stripped, &scratch.shared(), &read, world.wall_time())
+                .map_err(|mut problems| problems.swap_remove(0).error)
+        })?;
+
+        let listeners = gateway.listeners.iter().cloned();
+        let listeners = listeners.map(stand_ins::without_certificates).collect();
+        Ok(Self::from_parts(scratch, Arc::new(snapshot), listeners))
+    }
+
+    fn from_parts(
+        ScratchState { world, limiter, .. }: ScratchState,
+        snapshot: Arc<Snapshot>,
+        listeners: Vec<Arc<ListenerSettings>>,
+    ) -> Self {
+        snapshot.activate_limits(&limiter, &*world);
+        Self {
             world,
             limiter,
-            rollout,
-        })
+            snapshot,
+            listeners: listeners.into_iter().map(with_ports).collect(),
+        }
     }
 
     pub fn snapshot(&self) -> &Snapshot {
-        &self.rollout.snapshot
+        &self.snapshot
     }
 
     /// Explains how a request would be handled, assuming full token buckets and idle endpoints.
     /// `Err` says why `question` is invalid.
     pub fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String> {
-        let ports = |settings: &Arc<ListenerSettings>| ListenerPorts {
-            settings: settings.clone(),
-            ports: settings
-                .listener
-                .bind
-                .iter()
-                .map(|address| address.port())
-                .collect(),
+        let (keys, throttle) = Default::default();
+        self.context(question.listener.as_deref(), &keys, &throttle)
+            .explain(question)
+    }
+
+    pub fn run_tests(&self, tests: &[RouteTest]) -> Vec<TestResult> {
+        let (keys, throttle) = Default::default();
+        let context = |test: &RouteTest| self.context(test.listener.as_deref(), &keys, &throttle);
+        tests.iter().map(|it| context(it).run_test(it)).collect()
+    }
+
+    /// `keys` is empty: API keys are records of a running node. Documents without a node's file get
+    /// the listener that the request names.
+    fn context<'c>(
+        &'c self,
+        listener: Option<&str>,
+        keys: &'c ApiKeyRegistry,
+        login_throttle: &'c LoginThrottle,
+    ) -> ExplainContext<'c> {
+        let listeners = if self.listeners.is_empty() {
+            stand_ins::listeners(listener).map(with_ports).collect()
+        } else {
+            self.listeners.clone()
         };
 
         ExplainContext {
             world: &*self.world,
-            snapshot: &self.rollout.snapshot,
+            snapshot: &self.snapshot,
             limiter: &self.limiter,
             cache: None,
             bans: None,
-            // API keys are records of a running node. Here every key is unknown.
-            keys: &ApiKeyRegistry::default(),
-            login_throttle: &LoginThrottle::default(),
+            keys,
+            login_throttle,
             region_silence: Duration::ZERO,
-            listeners: self.rollout.listeners.iter().map(ports).collect(),
+            listeners,
         }
-        .explain(question)
+    }
+}
+
+fn with_ports(settings: Arc<ListenerSettings>) -> ListenerPorts {
+    let addresses = settings.listener.bind.iter();
+    ListenerPorts {
+        ports: addresses.map(|address| address.port()).collect(),
+        settings,
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 use api::configuration::ReloadReport;
 use cluster::{FileStamp, World, log, offload};
-use config::{ConfigSource, RecordedInputs};
+use config::{ConfigSource, RecordedInputs, source::WithoutSecrets};
 use config_reader::LoadResult;
 use documents::Unusable;
 use live::{
@@ -85,7 +85,7 @@ pub struct StartupLoad {
 }
 
 impl ConfigFiles {
-    fn source(&self, world: &dyn World) -> DiskSource {
+    pub fn source(&self, world: &dyn World) -> DiskSource {
         DiskSource {
             disk: world.disk(),
             environment: self.environment.clone(),
@@ -106,27 +106,12 @@ impl ConfigFiles {
     /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the
     /// files refer to.
     pub fn load_without_secrets(&self, world: &dyn World) -> LoadResult {
-        config_reader::load(&self.path, &SourceWithoutSecrets(self.source(world)))
-    }
-
-    /// Loads the file as a node does that serves these documents, which are sorted by name.
-    pub fn load_with_documents(
-        &self,
-        world: &dyn World,
-        documents: &[config::Document],
-        reads_secrets: bool,
-    ) -> LoadResult {
-        let (mut assembler, source) = (config_reader::Assembler::default(), self.source(world));
-        if reads_secrets {
-            assembler.assemble(&self.path, &source, documents)
-        } else {
-            assembler.assemble(&self.path, &SourceWithoutSecrets(source), documents)
-        }
+        config_reader::load(&self.path, &WithoutSecrets::new(&self.source(world)))
     }
 
     /// As [`ConfigFiles::load_without_secrets`], with `text` in place of the main file.
     pub fn load_text_without_secrets(&self, world: &dyn World, text: &str) -> LoadResult {
-        config_reader::load_text(&self.path, text, &SourceWithoutSecrets(self.source(world)))
+        config_reader::load_text(&self.path, text, &WithoutSecrets::new(&self.source(world)))
     }
 
     /// Reads only which node the files describe. Blocks.
@@ -666,7 +651,7 @@ async fn stamps(world: &Arc<dyn World>, files: &[PathBuf]) -> FileStamps {
 }
 
 /// Reads configurations from the disk of a [`World`].
-struct DiskSource {
+pub struct DiskSource {
     disk: Arc<dyn cluster::Disk>,
     environment: Arc<std::collections::HashMap<String, String>>,
 }
@@ -686,32 +671,6 @@ impl ConfigSource for DiskSource {
 
     fn env(&self, name: &str) -> Option<String> {
         self.environment.get(name).cloned()
-    }
-}
-
-/// A configuration source like [`DiskSource`], which assumes that environment variables, secrets
-/// and certificates exist.
-struct SourceWithoutSecrets(DiskSource);
-
-impl ConfigSource for SourceWithoutSecrets {
-    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.0.read(path)
-    }
-
-    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
-        self.0.real_path(path)
-    }
-
-    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        self.0.list(directory)
-    }
-
-    fn env(&self, name: &str) -> Option<String> {
-        self.0.env(name)
-    }
-
-    fn has_external_values(&self) -> bool {
-        false
     }
 }
 

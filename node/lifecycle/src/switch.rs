@@ -2,13 +2,14 @@
 //! the cluster.
 
 use crate::{
+    dry_run::DryRun,
     rollout::{HeldAddresses, Preparation, Rollout},
     saved_configuration,
 };
 use admin::{analysis::impact, node::Node};
 use api::impact_report::ImpactReport;
 use cluster::{BoxFuture, offload};
-use config::{ConfigDiff, GatewayConfig, ListenerTls};
+use config::{ConfigDiff, GatewayConfig, ListenerTls, RouteTest, TestResult};
 use documents::ConfigurationHost;
 use live::{bans::TrialBans, start_error::StartError};
 use std::{net::SocketAddr, sync::Arc};
@@ -251,6 +252,14 @@ impl ConfigurationHost for ConfigurationSwitch {
 
     fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(self.prepared(gateway, drop))
+    }
+
+    fn run_tests(
+        &self,
+        gateway: &GatewayConfig,
+        tests: &[RouteTest],
+    ) -> Result<Vec<TestResult>, StartError> {
+        Ok(DryRun::without_secrets(self.node.world.clone(), gateway)?.run_tests(tests))
     }
 
     fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>> {

@@ -260,6 +260,7 @@ async fn an_explanation_takes_nothing_from_limits() {
         .expect("a node that starts");
     let request = ExplainRequest {
         certificate: None,
+        caller: None,
         body: None,
         method: "GET".into(),
         url: "http://a.test/".into(),
@@ -608,6 +609,7 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
 
     ExplainRequest {
         certificate: None,
+        caller: None,
         body: None,
         method: if random.once_in(64) {
             random.pick(&["TRACE", "CONNECT"])

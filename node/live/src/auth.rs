@@ -18,8 +18,8 @@ mod saved_keys;
 pub use client_certificate::read_certificate;
 pub use client_certificate::{NotPemCertificate, certificate_of_pem};
 pub use external::{
-    ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers,
-    refusal,
+    ExternalAccept, ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit,
+    RefusedResponse, edit_headers, refusal,
 };
 pub use introspection::{IntrospectionRefusal, Introspector};
 pub use issuer::Issuer;

@@ -5,22 +5,30 @@
 //! that problems such as an unusable certificate are found before the node is restarted.
 //!
 //! A directory of documents is checked as a whole, alone or as the node of a given file would serve
-//! it. No node is asked, so a new release can check what an earlier one has exported.
+//! it. No node is asked, so a new release can check what an earlier one has exported. Then the
+//! configuration's tests run.
 
-use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
-use ::config::{
-    AuthProvider, ConfigProblem, Document, GatewayConfig, HostPattern, Limit, LimitBackend,
-    LimitMode, LimitScope, Route, SourceLocation, format_duration,
+mod junit;
+mod route_tests;
+
+use super::{
+    CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count,
+    documents::{names, write_file},
+    offline::{Loaded, Offline, OfflineArgs},
 };
-use config_reader::{Assembler, LoadResult};
+use ::config::{
+    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode,
+    LimitScope, Route, SourceLocation, format_duration,
+};
 use data_plane::request::values::limit_keys::key_text::key_part_name;
 use lifecycle::dry_run::check_files;
 use live::start_error::StartProblem;
+use route_tests::TestReport;
 use serde_json::{Value, json};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeSet, HashSet},
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -29,178 +37,116 @@ pub(super) struct Args {
     /// The configuration file, or a directory of documents from `shoal config export`. Default:
     /// ./shoal.toml.
     file: Option<PathBuf>,
-    /// The configuration file. With a directory, the file of a node that is to serve its documents.
-    #[arg(short, long, value_name = "FILE")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    offline: OfflineArgs,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
-    /// Do not read the environment variables, secrets and certificates that the file references.
-    /// Useful in builds where they are unavailable.
-    #[arg(long)]
-    without_secrets: bool,
+    /// Also write the results of the tests to this file, as JUnit XML.
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Checked {
-    File,
-    /// A directory, without what differs between nodes, such as listeners and secrets.
-    Documents,
-    DocumentsOfNode,
+/// All that `shoal check` has found.
+struct Findings<'a> {
+    offline: &'a Offline,
+    /// Those of the configuration and its files, without failed tests.
+    problems: Vec<ConfigProblem>,
+    /// What would keep a node from starting.
+    obstacles: Vec<(Option<SourceLocation>, CliError)>,
+    tests: TestReport,
+    summary: Option<ConfigSummary>,
 }
-
-/// The folder that each document was read from, by its name.
-type Folders = BTreeMap<Arc<str>, PathBuf>;
 
 pub(super) fn check(
     args: &Args,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let world = &*context.world;
-    let directory = args
-        .file
-        .as_ref()
-        .filter(|it| world.disk().list(it).is_ok());
-    let (path, mut loaded, folders) = match directory {
-        Some(directory) => {
-            let (loaded, folders) = load_directory(directory, args, context, terminal)?;
-            (directory.clone(), loaded, folders)
-        }
-        None => {
-            let (path, loaded) = load_file(args, context)?;
-            (path, loaded, Folders::new())
-        }
-    };
-
-    let checked = match (directory, &args.config) {
-        (None, _) => Checked::File,
-        (Some(_), Some(_)) => Checked::DocumentsOfNode,
-        (Some(_), None) => Checked::Documents,
-    };
-    let reads_files = !args.without_secrets && checked != Checked::Documents;
-    let shape = loaded
-        .gateway
-        .as_ref()
-        .map(|it| ConfigSummary::new(it, checked));
-    let referenced = match loaded.gateway.take() {
-        Some(gateway) if reads_files => check_files(context.world.clone(), gateway),
-        _ => Default::default(),
-    };
-    loaded.problems.extend(referenced.warnings);
-    let mut obstacles = referenced.problems;
-
-    for problem in &mut loaded.problems {
-        for place in [&mut problem.place].into_iter().chain(&mut problem.also) {
-            move_to_disk(place, &folders);
-        }
-    }
-    for place in obstacles.iter_mut().flat_map(|it| &mut it.place) {
-        move_to_disk(place, &folders);
-    }
-
-    let mut tally = ProblemCounts::from_problems(&loaded.problems);
-    tally.errors += obstacles.len();
-    let file = path.display().to_string();
+    let offline = args.offline.load(args.file.as_ref(), context, terminal)?;
+    let findings = Findings::new(&offline, context);
     match args.output {
-        OutputFormat::Text => text(
-            &file,
-            &loaded.problems,
-            shape.as_ref(),
-            obstacles,
-            tally,
-            terminal.out,
-        )?,
-        OutputFormat::Json => {
-            let json = json(&file, &loaded.problems, shape.as_ref(), obstacles, tally);
-            writeln!(terminal.out, "{json:#}")?;
-        }
+        OutputFormat::Text => text(&findings, terminal.out)?,
+        OutputFormat::Json => writeln!(terminal.out, "{:#}", json(&findings))?,
+    }
+    if let Some(file) = &args.junit {
+        write_file(file, junit::report(&findings).as_bytes(), context)?;
     }
 
+    let tally = findings.tally();
     let bad = tally.errors > 0 || (args.strict && tally.warnings > 0);
     Ok(if bad { Exit::Errors } else { Exit::Ok })
 }
 
-fn load_file(args: &Args, context: &CliContext) -> Result<(PathBuf, LoadResult), CliError> {
-    if args.file.is_some() && args.config.is_some() {
-        return Err(CliError::usage(
-            "`--config` can be combined only with a directory",
-            "name one file, or a directory from `shoal config export`",
-        ));
-    }
+impl<'a> Findings<'a> {
+    fn new(offline: &'a Offline, context: &CliContext) -> Self {
+        let gateway = offline.gateway.as_ref();
+        let mut referenced = match gateway {
+            Some(it) if offline.has_secrets() => check_files(context.world.clone(), it.clone()),
+            _ => Default::default(),
+        };
 
-    let path = context.file(args.file.as_ref().or(args.config.as_ref()))?;
-    let files = context.files(&path);
-    let loaded = if args.without_secrets {
-        files.load_without_secrets(&*context.world)
-    } else {
-        files.load(&*context.world)
-    };
-
-    Ok((path, loaded))
-}
-
-fn load_directory(
-    path: &Path,
-    args: &Args,
-    context: &CliContext,
-    terminal: &mut Terminal<'_>,
-) -> Result<(LoadResult, Folders), CliError> {
-    let (directory, folders) = super::documents::read_listed(path, context, terminal)?;
-    let mut documents = Vec::new();
-    for (name, files) in directory.documents {
-        let content = Arc::new(files.decode().expect("the files were just encoded"));
-        documents.push(Document { name, content });
-    }
-
-    let loaded = match &args.config {
-        Some(own) => {
-            let files = context.files(own);
-            files.load_with_documents(&*context.world, &documents, !args.without_secrets)
+        let mut tests = TestReport::default();
+        if let Some(gateway) = gateway
+            && referenced.problems.is_empty()
+        {
+            match TestReport::run(gateway, offline, context) {
+                Ok(report) => tests = report,
+                Err(error) => referenced
+                    .problems
+                    .push(StartProblem { place: None, error }),
+            }
         }
-        None => Assembler::default().check_documents(&documents),
-    };
 
-    Ok((loaded, folders))
-}
+        let problems = offline.problems.iter().cloned().chain(referenced.warnings);
+        let problems = problems.chain(std::mem::take(&mut tests.mistakes));
+        let obstacle = |StartProblem { mut place, error }| {
+            place.iter_mut().for_each(|it| offline.move_to_disk(it));
+            (place, CliError::from(error))
+        };
 
-/// Turns a place in a document into one in the file that it was read from, which an editor opens.
-fn move_to_disk(place: &mut SourceLocation, folders: &Folders) {
-    if let Some(folder) = place.document().and_then(|name| folders.get(name))
-        && let Some(file) = place.file_in_document()
-    {
-        place.file = Arc::new(folder.join(file));
+        Self {
+            offline,
+            problems: problems.map(|it| offline.on_disk(it)).collect(),
+            obstacles: referenced.problems.into_iter().map(obstacle).collect(),
+            tests,
+            summary: gateway.map(|it| ConfigSummary::new(it, offline.what)),
+        }
+    }
+
+    fn tally(&self) -> ProblemCounts {
+        let mut tally = ProblemCounts::from_problems(&self.problems);
+        tally.errors += self.obstacles.len() + self.tests.failures().count();
+        tally
+    }
+
+    fn obstacle_texts(&self) -> impl Iterator<Item = String> {
+        self.obstacles
+            .iter()
+            .map(|(place, CliError { code, message, .. })| {
+                let file = || self.offline.path.display().to_string();
+                let place = place.as_ref().map_or_else(file, ToString::to_string);
+                format!("{place}  {code} {message}\n   help: shoal error {code}\n")
+            })
     }
 }
 
-fn text(
-    file: &str,
-    problems: &[ConfigProblem],
-    shape: Option<&ConfigSummary>,
-    obstacles: Vec<StartProblem>,
-    tally: ProblemCounts,
-    out: &mut (impl Write + ?Sized),
-) -> io::Result<()> {
-    for problem in problems {
+fn text(findings: &Findings<'_>, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
+    let (file, tally) = (findings.offline.path.display(), findings.tally());
+    for problem in findings.problems.iter().chain(findings.tests.failures()) {
         write!(out, "{problem}")?;
     }
-
-    for StartProblem { place, error } in obstacles {
-        let failure = CliError::from(error);
-        let place = place.map_or_else(|| file.to_string(), |place| place.to_string());
-        writeln!(
-            out,
-            "{place}  {} {}\n   help: shoal error {}",
-            failure.code, failure.message, failure.code
-        )?;
+    for obstacle in findings.obstacle_texts() {
+        write!(out, "{obstacle}")?;
     }
 
+    let shape = findings.summary.as_ref();
     match shape {
         Some(shape) if tally.errors == 0 => {
             let verdict = match shape.routes {
-                _ if shape.checked == Checked::Documents => {
+                _ if shape.checked == Loaded::Documents => {
                     "is good (add `-c FILE` to check it with a node's listeners and secrets)"
                 }
                 _ if shape.has_documents && !shape.listeners.is_empty() => {
@@ -219,22 +165,31 @@ fn text(
                 count(tally.warnings, "warning"),
                 shape.revision
             )?;
-            shape.write(out)
+            shape.write(out)?;
         }
-        _ => writeln!(out, "{tally}"),
+        _ => writeln!(out, "{tally}")?,
+    }
+
+    if let Some(summary) = findings.tests.summary() {
+        writeln!(out, "  {summary}")?;
+    }
+    match &findings.offline.unchecked()[..] {
+        unchecked @ [_, ..] if shape.is_some() => {
+            writeln!(out, "  not checked: {}", names(unchecked))
+        }
+        _ => Ok(()),
     }
 }
 
-fn json(
-    file: &str,
-    problems: &[ConfigProblem],
-    shape: Option<&ConfigSummary>,
-    obstacles: Vec<StartProblem>,
-    tally: ProblemCounts,
-) -> Value {
-    let mut diagnostics: Vec<Value> = problems.iter().map(ConfigProblem::to_json).collect();
-    for StartProblem { place, error } in obstacles {
-        let failure = CliError::from(error);
+fn json(findings: &Findings<'_>) -> Value {
+    let (file, tally) = (
+        findings.offline.path.display().to_string(),
+        findings.tally(),
+    );
+    let (shape, tests) = (findings.summary.as_ref(), &findings.tests);
+    let problems = findings.problems.iter().chain(tests.failures());
+    let mut diagnostics: Vec<Value> = problems.map(ConfigProblem::to_json).collect();
+    for (place, failure) in &findings.obstacles {
         let (uri, at) = match place {
             Some(place) => (
                 place.file.display().to_string(),
@@ -259,6 +214,8 @@ fn json(
         "errors": tally.errors,
         "warnings": tally.warnings,
         "problems": diagnostics,
+        "tests": { "run": tests.run.len(), "failed": tests.failures().count(), "skipped": tests.skipped },
+        "unchecked": findings.offline.unchecked(),
         "revision": shape.map(|shape| &shape.revision),
         "listeners": shape.map(|shape| {
             shape
@@ -294,7 +251,7 @@ struct ConfigSummary {
     endpoints: usize,
     routes: usize,
     routes_text: String,
-    checked: Checked,
+    checked: Loaded,
     /// Whether the routes are in documents that were not checked.
     has_documents: bool,
     limits: Vec<(String, String)>,
@@ -303,7 +260,7 @@ struct ConfigSummary {
 }
 
 impl ConfigSummary {
-    fn new(gateway: &GatewayConfig, checked: Checked) -> Self {
+    fn new(gateway: &GatewayConfig, checked: Loaded) -> Self {
         let routes = gateway
             .routes
             .iter()
@@ -330,7 +287,7 @@ impl ConfigSummary {
             routes: gateway.routes.len(),
             routes_text: super::banner::routes_and_tunnels(gateway),
             checked,
-            has_documents: checked == Checked::File
+            has_documents: checked == Loaded::File
                 && gateway.config.source == ::config::ConfigOrigin::Cluster,
             limits: limits(gateway)
                 .map(|limit| {

@@ -1,21 +1,22 @@
 //! `shoal diff`, `apply`, `history`, `rollback`, and the subcommands of `shoal config` for the
 //! configuration documents stored in the cluster.
 
+mod comparison;
 mod directory;
 mod export;
 mod guards;
 mod text;
 
-pub(super) use directory::read_listed;
-pub(super) use export::{ExportArgs, export};
-pub(super) use text::member_lines;
+pub(super) use directory::read_directory;
+pub(super) use export::{ExportArgs, export, write_file};
+pub(super) use text::{member_lines, names};
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, Received, percent_encoded},
     table::COUNT_MAX,
 };
-use ::config::{MAIN_DOCUMENT, OsSource};
+use ::config::{ConfigProblem, MAIN_DOCUMENT, OsSource};
 use api::{
     Page,
     documents::{
@@ -29,6 +30,7 @@ use http::{HeaderName, Method, header};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -47,6 +49,10 @@ struct DraftArgs {
     /// shoal.toml.
     #[arg(long)]
     name: Option<String>,
+    /// With a directory, also remove the documents that it lacks, as far as the token may change
+    /// them.
+    #[arg(long)]
+    prune: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -77,6 +83,16 @@ struct ChangeArgs {
 pub(super) struct DiffArgs {
     #[command(flatten)]
     draft: DraftArgs,
+    /// A second directory, to compare with the first in place of the cluster. This asks no node and
+    /// reads no secret, and fails if a route would be opened or a document is missing.
+    #[arg(conflicts_with_all = ["impact", "name"])]
+    new: Option<PathBuf>,
+    /// With two directories, the file of a node that is to serve them.
+    #[arg(short, long, value_name = "FILE", requires = "new")]
+    config: Option<PathBuf>,
+    /// With two directories, accept that protected requests become open to every caller.
+    #[arg(long, requires = "new")]
+    allow_open: bool,
     /// Also show how the change would affect recent requests on all nodes.
     #[arg(long)]
     impact: bool,
@@ -104,7 +120,7 @@ pub(super) struct ApplyArgs {
     stop_if_harmful: bool,
     /// Abort unless the document is at this revision. Use `none` if the document must not exist
     /// yet. For a directory, use `exported` to expect the revisions listed in its documents.toml.
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, value_name = "REVISION", conflicts_with = "prune")]
     expect: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
@@ -160,6 +176,25 @@ fn document_path(name: &str) -> String {
     format!("/v1/documents/{}", percent_encoded(name))
 }
 
+fn print_errors(problems: &[ConfigProblem], terminal: &mut Terminal<'_>) -> CliError {
+    let printed = problems
+        .iter()
+        .try_for_each(|it| write!(terminal.err, "{it}"));
+    printed.map_or_else(CliError::from, |()| CliError::problems(problems))
+}
+
+fn note_skipped_sections(sections: &[String], terminal: &mut Terminal<'_>) -> io::Result<()> {
+    if sections.is_empty() {
+        return Ok(());
+    }
+
+    writeln!(
+        terminal.err,
+        "skipped node-local settings, which belong in each node's own file: {}",
+        sections.join(", ")
+    )
+}
+
 impl DraftArgs {
     fn is_directory(&self, context: &CliContext) -> bool {
         context.world.disk().list(&self.file).is_ok()
@@ -171,6 +206,13 @@ impl DraftArgs {
         context: &CliContext,
         terminal: &mut Terminal<'_>,
     ) -> Result<(String, DocumentFiles), CliError> {
+        if self.prune {
+            return Err(CliError::usage(
+                "`--prune` needs a directory of documents",
+                "to remove one document, run `shoal config remove NAME`",
+            ));
+        }
+
         let stem = self.file.file_stem().unwrap_or_default().to_string_lossy();
         let name = self.name.as_deref().unwrap_or(if stem == "shoal" {
             MAIN_DOCUMENT
@@ -182,20 +224,8 @@ impl DraftArgs {
         })?;
 
         let packed = pack_document(&self.file, &OsSource::new((*context.environment).clone()))
-            .or_else(|problems| {
-                problems
-                    .iter()
-                    .try_for_each(|problem| write!(terminal.err, "{problem}"))?;
-                Err(CliError::problems(&problems))
-            })?;
-
-        if !packed.skipped.is_empty() {
-            writeln!(
-                terminal.err,
-                "skipped node-local settings, which belong in each node's own file: {}",
-                packed.skipped.join(", ")
-            )?;
-        }
+            .map_err(|problems| print_errors(&problems, terminal))?;
+        note_skipped_sections(&packed.skipped, terminal)?;
 
         Ok((name.into(), DocumentFiles::encode(&packed.content)))
     }
@@ -422,6 +452,7 @@ pub(super) fn diff(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let is_same = match objects_in(&args.draft.file, context)? {
+        _ if let Some(new) = &args.new => comparison::diff(args, new, context, terminal)?,
         None if args.draft.is_directory(context) => directory::diff(args, context, terminal)?,
         Some(objects) => diff_objects(objects, args, context, terminal)?,
         None => diff_document(args, context, terminal)?,
@@ -664,7 +695,7 @@ pub(super) fn get(
 
     if let Some(directory) = &args.to {
         for (path, bytes) in export::content_of(&document, &args.node.admin)?.files {
-            export::write_file(&directory.join(&*path), &bytes, context)?;
+            write_file(&directory.join(&*path), &bytes, context)?;
             writeln!(terminal.out, "{}", directory.join(&*path).display())?;
         }
         return Ok(Exit::Ok);

@@ -21,6 +21,8 @@ pub(super) const PANIC: &str = "E6030";
 pub(super) const HARMFUL: &str = "E6031";
 pub(super) const OUTDATED: &str = "E6032";
 pub(super) const FOREIGN_FILE: &str = "E6033";
+pub(super) const UNLISTED_FOLDER: &str = "E6034";
+pub(super) const UNCONFIRMED: &str = "E6035";
 pub(super) const UNREACHABLE: &str = "E6005";
 pub(super) const TOKEN: &str = "E6006";
 pub(super) const NOT_READY: &str = "E6007";
@@ -318,6 +320,18 @@ const TABLE: &[(&str, &str)] = &[
         "`apply --expect` aborted, because the document was modified after the expected revision. \
          Nothing was changed. Merge that modification into your file, and set `--expect` to the \
          revision shown by `shoal config list`.",
+    ),
+    (
+        UNLISTED_FOLDER,
+        "A directory of documents has a folder with TOML files that no document in documents.toml \
+         uses, so its routes and tests would silently be left out. List its document, move the \
+         folder elsewhere, or begin its name with a dot.",
+    ),
+    (
+        UNCONFIRMED,
+        "`shoal diff OLD NEW` has found a change that has to be confirmed: protected requests \
+         become open to all callers (`--allow-open`), or a document has left documents.toml \
+         without `remove = true` (`--prune`).",
     ),
     (
         FOREIGN_FILE,

@@ -3,10 +3,11 @@
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, Received},
+    offline::OfflineArgs,
 };
-use admin::explain::{ExplainRequest, Explanation, HeaderValues};
+use admin::explain::{ExplainRequest, HeaderValues};
+use config::AssumedCaller;
 use http::Method;
-use lifecycle::dry_run::DryRun;
 use serde_json::json;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -47,13 +48,75 @@ pub(super) struct Args {
     /// The listener that receives the request. Default: selected by the URL.
     #[arg(long, value_name = "NAME")]
     listener: Option<String>,
-    /// Use this configuration file instead of querying the running node.
-    #[arg(long, value_name = "FILE")]
+    /// Use this configuration file, or this directory of documents, instead of querying the running
+    /// node.
+    #[arg(long, value_name = "PATH")]
     on: Option<PathBuf>,
+    #[command(flatten)]
+    offline: OfflineArgs,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
+    #[command(flatten)]
+    caller: CallerArgs,
+}
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "A caller that counts as authenticated")]
+struct CallerArgs {
+    /// The name of the client. A running node also uses the client's record.
+    #[arg(long = "as", value_name = "CLIENT")]
+    client: Option<String>,
+    /// A scope of its key or token. May be repeated.
+    #[arg(long, value_name = "SCOPE")]
+    scope: Vec<String>,
+    /// A role of its token. May be repeated.
+    #[arg(long, value_name = "ROLE")]
+    role: Vec<String>,
+    /// The client's plan.
+    #[arg(long)]
+    plan: Option<String>,
+    /// A claim of its token, whose value is JSON or else text. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = name_and_value)]
+    claim: Vec<(String, String)>,
+    /// An attribute of the client. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = name_and_value)]
+    attribute: Vec<(String, String)>,
+    /// The name in its certificate.
+    #[arg(long, value_name = "NAME", conflicts_with = "cert")]
+    as_certificate: Option<String>,
+    /// A provider for which it has a credential. May be repeated. Default: all.
+    #[arg(long, value_name = "PROVIDER")]
+    auth: Vec<String>,
+}
+
+fn name_and_value(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.into(), value.into()))
+}
+
+impl CallerArgs {
+    fn caller(&self) -> Option<AssumedCaller> {
+        let all = |texts: &[String]| texts.iter().map(|text| text.as_str().into()).collect();
+        let claim = |(name, value): &(String, String)| {
+            let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+            (name.clone(), value)
+        };
+        let attribute = |(name, value): &(String, String)| ((&**name).into(), (&**value).into());
+
+        let caller = AssumedCaller {
+            client: self.client.as_deref().map(Into::into),
+            scopes: all(&self.scope),
+            roles: all(&self.role),
+            plan: self.plan.as_deref().map(Into::into),
+            claims: self.claim.iter().map(claim).collect(),
+            attributes: self.attribute.iter().map(attribute).collect(),
+            certificate: self.as_certificate.as_deref().map(Into::into),
+            auth: all(&self.auth),
+        };
+        (caller != AssumedCaller::default()).then_some(caller)
+    }
 }
 
 pub(super) fn explain(
@@ -62,9 +125,11 @@ pub(super) fn explain(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let question = args.question(context)?;
-    let explanation = match &args.on {
-        Some(file) => {
-            let content = on_file(file, &question, context, terminal)?;
+    let explanation = match args.on.as_ref().or(args.offline.config.as_ref()) {
+        Some(_) => {
+            let offline = args.offline.load(args.on.as_ref(), context, terminal)?;
+            let plan = offline.dry_run(context, terminal)?;
+            let content = plan.explain(&question).map_err(invalid_request)?;
             Received {
                 json: json!(content),
                 content,
@@ -116,6 +181,7 @@ impl Args {
             headers,
             client_ip: self.client_ip,
             listener: self.listener.clone(),
+            caller: self.caller.caller(),
             certificate: self
                 .cert
                 .as_ref()
@@ -128,25 +194,6 @@ impl Args {
                 .transpose()?,
         })
     }
-}
-
-fn on_file(
-    file: &Path,
-    question: &ExplainRequest,
-    context: &CliContext,
-    terminal: &mut Terminal<'_>,
-) -> Result<Explanation, CliError> {
-    let loaded = context.load(file);
-    for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
-        write!(terminal.err, "{problem}")?;
-    }
-
-    let Some(gateway) = loaded.gateway else {
-        return Err(CliError::problems(&loaded.problems));
-    };
-    DryRun::new(context.world.clone(), gateway)?
-        .explain(question)
-        .map_err(invalid_request)
 }
 
 fn invalid_request(why: String) -> CliError {

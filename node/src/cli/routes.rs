@@ -1,13 +1,15 @@
-//! `shoal routes`: the routes of a configuration file, with their operations and the gRPC methods
+//! `shoal routes`: the routes of a configuration, with their operations and the gRPC methods
 //! that they expose by JSON transcoding.
 
 use super::{
-    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error,
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    admin_client::AdminClient,
+    error,
+    offline::{Loaded, OfflineArgs},
     table::aligned,
 };
 use ::config::{Route, RouteAction, RouteId, RouteOperation};
 use api::configuration::RouteDescription;
-use lifecycle::dry_run::DryRun;
 use live::{
     grpc_methods::GrpcMethods,
     snapshot::{LiveService, Snapshot},
@@ -19,8 +21,10 @@ use transcoding::{MethodPath, Transcoder};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Configuration file. Default: ./shoal.toml.
+    /// Configuration file, or a directory of documents. Default: ./shoal.toml.
     file: Option<PathBuf>,
+    #[command(flatten)]
+    offline: OfflineArgs,
     /// Print an OpenAPI document for this gRPC service.
     #[arg(long, value_name = "SERVICE")]
     openapi: Option<String>,
@@ -37,32 +41,21 @@ pub(super) fn routes(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let path = context.file(args.file.as_ref())?;
-    let mut loaded = context.load(&path);
-    if loaded.gateway.is_none() {
-        loaded = context.files(&path).load_without_secrets(&*context.world);
-        if loaded.gateway.is_some() {
-            writeln!(
-                terminal.err,
-                "using placeholders for unavailable secrets, variables or files; run `shoal check` \
-                 to list them"
-            )?;
-        }
-    }
-
-    for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
-        write!(terminal.err, "{problem}")?;
-    }
-
-    let Some(gateway) = loaded.gateway else {
-        return Err(CliError::problems(&loaded.problems));
+    // No route depends on a secret.
+    let offline = OfflineArgs {
+        without_secrets: true,
+        ..args.offline.clone()
     };
+    let offline = offline.load(args.file.as_ref(), context, terminal)?;
+    let plan = offline.dry_run(context, terminal)?;
+    let snapshot = plan.snapshot();
+    let gateway = &snapshot.gateway;
 
-    if gateway.config.source == ::config::ConfigOrigin::Cluster {
+    if offline.what == Loaded::File && gateway.config.source == ::config::ConfigOrigin::Cluster {
         writeln!(
             terminal.err,
-            "this node's routes are defined in cluster documents; see `shoal config list` and \
-             `shoal config get NAME`"
+            "this node's routes are defined in cluster documents; run `shoal config export DIR` \
+             and `shoal routes DIR`"
         )?;
     }
 
@@ -81,8 +74,6 @@ pub(super) fn routes(
         }
     }
 
-    let plan = DryRun::new(context.world.clone(), gateway)?;
-    let snapshot = plan.snapshot();
     if let Some(name) = &args.openapi {
         let document = openapi(snapshot, name)?;
         writeln!(terminal.out, "{document:#}")?;

@@ -7,6 +7,7 @@
 
 mod caller;
 mod demand;
+mod directory;
 mod envoy_calls;
 mod events;
 mod guessers;
@@ -122,16 +123,17 @@ pub(crate) struct TrialOptions {
 }
 
 impl TrialOptions {
-    /// Reads the operator's file, or takes the example.
+    /// Reads the operator's documents and file, or takes the example.
     pub(crate) fn read(
         scene: &'static Scene,
-        file: Option<&Path>,
+        (documents, file): (Option<&Path>, Option<&Path>),
         environment: HashMap<String, String>,
         nodes: usize,
         without: Vec<usize>,
     ) -> Result<Self, String> {
+        let (file, own) = (documents.or(file), documents.and(file));
         let mut sim_config = match file {
-            Some(file) => SimConfig::read(file, environment)?,
+            Some(file) => SimConfig::read(file, own, environment)?,
             None => SimConfig::from_text(&example(scene))?,
         };
 

@@ -2,6 +2,7 @@
 
 mod folders;
 mod logins;
+mod promises;
 mod rest;
 mod schemas;
 mod teams;

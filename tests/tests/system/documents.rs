@@ -2,4 +2,5 @@
 
 mod commands;
 mod folders;
+mod pipeline;
 mod schemas;

@@ -8,7 +8,7 @@ use super::{
     variables::{self, StandIn},
 };
 use config::{
-    CarriedFiles, ConfigSource, RouteId, VaultSecret,
+    Assumption, CarriedFiles, ConfigSource, RouteId, VaultSecret,
     bodies::CompiledFiles,
     documents::{document_path, normalize, split_document_path},
     header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
@@ -243,13 +243,18 @@ impl<'s> ConfigReader<'s> {
         &self.path
     }
 
+    /// Whether a `[[test]]` is being read, all of whose values are taken as they are written.
+    pub(super) fn is_in_test(&self) -> bool {
+        self.path.first().is_some_and(|section| section == "test")
+    }
+
     /// Returns the name of the table that is being read, for messages: `[service.hello]`, or the
     /// key of a nested table and its section.
     fn table_name(&self) -> String {
         let named = |len: usize| self.path.len() >= len;
         let (header, len) = match self.path.first().map(String::as_str) {
             None => return "the file".to_string(),
-            Some(list @ ("route" | "tunnel")) => (format!("[[{list}]]"), 1),
+            Some(list @ ("route" | "tunnel" | "test")) => (format!("[[{list}]]"), 1),
             Some(kind @ ("listen" | "service" | "limit" | "lookup")) if named(2) => {
                 (format!("[{kind}.{}]", self.path[1]), 2)
             }
@@ -268,7 +273,7 @@ impl<'s> ConfigReader<'s> {
     fn section(&self) -> &str {
         match &self.path[..] {
             [section] => section,
-            [section, _] if section != "route" && section != "tunnel" => section,
+            [section, _] if !matches!(&**section, "route" | "tunnel" | "test") => section,
             _ => "",
         }
     }
@@ -419,6 +424,7 @@ impl<'s> ConfigReader<'s> {
             false => self
                 .read(path)
                 .inspect_err(|_| {
+                    self.source.assume(Assumption::Rule(named_file(path)));
                     self.node_values.push(NodeValueUse {
                         at,
                         is_lacking: true,
@@ -485,6 +491,7 @@ impl<'s> ConfigReader<'s> {
 
     fn why_unreadable(&self, path: &Path) -> Option<io::Error> {
         if !self.has_external_values() && !self.carried.covers(path) {
+            self.source.assume(Assumption::Value(named_file(path)));
             return None;
         }
         self.read(path).err()
@@ -526,6 +533,10 @@ impl<'s> ConfigReader<'s> {
 
         None
     }
+}
+
+pub(super) fn named_file(path: &Path) -> String {
+    format!("file `{}`", path.display())
 }
 
 /// A table that `section!` defines.
@@ -656,7 +667,7 @@ impl<'v> TableReader<'v> {
         } else if !has_value && variables::is_variable(node, schema) {
             // Its variable is empty.
             self.meta.absent.push(key);
-        } else if unfilled::may_have_any(node.value) {
+        } else if unfilled::may_have_any(node.value) && !r.is_in_test() {
             unfilled::check_key(
                 (&r.path.last().cloned().unwrap_or_default(), key),
                 node.value,

@@ -1,13 +1,13 @@
 //! Values that are read from the environment, from files or from Key Vault, and paths of files.
 
 use super::{
-    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
+    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode, named_file},
     section::section,
     value_schema::ValueSchema,
     variables::{self, Expanded},
 };
 use config::{
-    Secret, VaultSecret,
+    Assumption, Secret, VaultSecret,
     problem::codes,
     source_text::{Span, Spanned},
     strip_bom,
@@ -131,6 +131,7 @@ fn text_of_file(
     r: &mut ConfigReader<'_>,
 ) -> Option<String> {
     if !r.has_external_values() {
+        r.source().assume(Assumption::Value(named_file(path)));
         return Some(variables::placeholder(written));
     }
 

@@ -12,6 +12,7 @@ use super::{
     value_schema::ValueSchema,
 };
 use config::{
+    Assumption,
     problem::codes,
     source_text::{Span, Spanned},
 };
@@ -178,7 +179,10 @@ impl Expanded {
         self.parts
             .push(match value.or(default.map(str::to_string)) {
                 Some(value) => Part::Known(value),
-                None if !r.has_external_values() => Part::Unknown(Arc::clone(name)),
+                None if !r.has_external_values() => {
+                    r.source().assume(Assumption::Value(named_variable(name)));
+                    Part::Unknown(Arc::clone(name))
+                }
                 None => {
                     r.problems
                         .error(
@@ -284,6 +288,10 @@ impl Expanded {
     }
 }
 
+fn named_variable(name: &str) -> String {
+    format!("variable `{name}`")
+}
+
 /// Returns a replacement for a value that is not available: valid as a name, long enough for a
 /// secret, and different for each variable and file.
 pub(super) fn placeholder(name: &str) -> String {
@@ -353,7 +361,7 @@ pub(super) fn is_variable(node: TomlNode<'_>, schema: fn() -> ValueSchema) -> bo
 
 /// Reads a value, or what the environment has in its place.
 pub(super) fn read<T: ConfigValue>(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<T> {
-    if !is_variable(node, T::schema) {
+    if !is_variable(node, T::schema) || r.is_in_test() {
         return T::read(node, r);
     }
 
@@ -390,10 +398,16 @@ fn read_from_environment(
         .iter()
         .all(|part| matches!(part, Part::Known(_)));
 
-    if matches!(
-        r.current_keys().first().map(String::as_str),
-        Some("route" | "tunnel" | "defaults" | "auth")
-    ) {
+    let section = r.current_keys().first().map(String::as_str);
+    if let Some("route" | "tunnel" | "defaults" | "api" | "lookup") = section {
+        for part in &expanded.parts {
+            if let Part::Unknown(name) = part {
+                r.source().assume(Assumption::Rule(named_variable(name)));
+            }
+        }
+    }
+
+    if let Some("route" | "tunnel" | "defaults" | "auth") = section {
         r.node_values.push(NodeValueUse {
             at: node.at,
             is_lacking: !is_known,

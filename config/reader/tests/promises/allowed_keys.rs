@@ -321,8 +321,8 @@ fn every_key_is_checked_or_names_nothing_of_the_node() {
     let mut keys = Vec::new();
     collect(&json_schema(), &[], &mut keys);
     keys.retain(|(key, _)| {
-        !NODE_SECTIONS
-            .iter()
+        // A node neither reads nor reaches what a test names.
+        !(NODE_SECTIONS.iter().chain(&["test"]))
             .any(|section| key.split('.').next() == Some(section))
     });
 

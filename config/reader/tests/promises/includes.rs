@@ -68,9 +68,30 @@ fn an_included_file_must_exist() {
 }
 
 #[test]
-fn a_star_is_allowed_only_in_the_file_name() {
+fn a_star_may_stand_in_the_name_of_a_folder() {
+    let main = format!("include = [\"teams/*/routes.toml\"]\n{BASE}");
+    let route = |path: &str| format!("[[route]]\nmatch = \"{path}\"\nservice = \"hello\"\n");
+    let loaded = Files::new(&[
+        ("/etc/shoal.toml", &main),
+        ("/etc/teams/b/routes.toml", &route("/b")),
+        ("/etc/teams/a/routes.toml", &route("/a")),
+        ("/etc/teams/a/other.toml", "not toml"),
+        ("/etc/teams/.old/routes.toml", "not toml"),
+        ("/etc/teams/notes.txt", ""),
+    ])
+    .load("/etc/shoal.toml");
+    assert_eq!(shorts(&loaded), [""; 0]);
+
+    let gateway = loaded.gateway.expect("there is no problem");
+    let ids = Vec::from_iter(gateway.routes.iter().map(|route| route.id.as_str()));
+    assert_eq!(ids, ["base", "a", "b"]);
+    assert!(loaded.directories.contains(&"/etc/teams/a".into()));
+}
+
+#[test]
+fn a_pattern_names_files_at_a_fixed_depth() {
     check(
-        "[\"*/routes.toml\", \"**\", \"routes.d/\"]",
+        "[\"*/../any.toml\", \"**\", \"routes.d/\"]",
         &[],
         &[
             "shoal.toml:1:12 E3006",

@@ -106,12 +106,12 @@ impl ConfigSource for Files {
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        let files: Vec<PathBuf> = self
-            .files
-            .keys()
+        let paths = self.files.keys().flat_map(|file| file.ancestors());
+        let mut files: Vec<PathBuf> = paths
             .filter(|path| path.parent() == Some(folder))
-            .cloned()
+            .map(Path::to_path_buf)
             .collect();
+        files.dedup();
         if files.is_empty() {
             Err(io::ErrorKind::NotFound.into())
         } else {

@@ -9,10 +9,13 @@
 
 mod answer;
 mod body;
+mod decision;
+mod expectations;
 mod explanation;
 mod head;
 mod hooks;
 mod request;
+mod route_test;
 mod text;
 
 pub use body::{ExplainedBody, Violation};
@@ -30,40 +33,30 @@ use actors::{
     },
 };
 use cluster::World;
-use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route, TunnelKind};
+use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
 use data_plane::request::{
-    Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction,
-    SLOT_RETRY_AFTER, SkippedServices, admit, admit_tunnel,
-    connection::ConnectionInfo,
+    Admission, AdmittedRequest, Arrival, BodyProspect, EarlyAnswer, ForwardTarget, Rejection,
+    ResolvedAction, SLOT_RETRY_AFTER, SkippedServices,
     features::cache::{self, CacheProspect},
-    predict_for_explain,
-    send::token_exchange,
     state::hints,
-    tunnel_head,
     values::limit_keys::key_text::{key_part_name, key_part_value},
     why_not_copied,
 };
-use futures_util::FutureExt;
-use hooks::{DecisionTrace, ExplainHooks};
-use http::{HeaderValue, request::Parts};
+use decision::Decided;
+use hooks::DecisionTrace;
+use http::{HeaderMap, HeaderValue, request::Parts};
 use live::{
-    auth::certificate_of_pem,
     bans::Bans,
     listeners::ListenerSettings,
     snapshot::{LiveAction, LiveDestination, LiveRoute, Snapshot},
 };
 use outbound::upstream::Upstream;
 use protocol::{
-    client_hello::normal_name,
     field_values::seconds_rounded_up,
-    incoming_body::IncomingBody,
     request_target::{RawTarget, mask_parameters},
 };
 use request::ParsedExplainRequest;
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 use telemetry::request_id::RequestId;
 
 /// The most entries in each list of alternatives that `shoal explain` shows: routes that match the
@@ -126,17 +119,26 @@ pub struct ExplainContext<'a> {
     pub listeners: Vec<ListenerPorts>,
 }
 
-/// A listener and the ports that it is bound to.
+/// A listener and the ports that it is bound to. Its certificates need not be loaded.
+#[derive(Clone)]
 pub struct ListenerPorts {
     pub settings: Arc<ListenerSettings>,
     pub ports: Vec<u16>,
+}
+
+impl ListenerPorts {
+    fn speaks_scheme_of(&self, request: &ParsedExplainRequest) -> bool {
+        let has_tls = self.settings.listener.tls.is_some();
+        request.tls.is_none_or(|tls| tls == has_tls)
+    }
 }
 
 impl ExplainContext<'_> {
     pub fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String> {
         let parsed = request.parse()?;
         let first = self.select_listener(request, &parsed)?;
-        let explanation = self.explain_at(first, request)?;
+        let explain_at = |listener| self.decide(listener, request, None, |it| self.describe(it));
+        let explanation = explain_at(first)?;
         if explanation.route.is_some()
             || request.listener.is_some()
             || parsed.port.is_some_and(|port| first.ports.contains(&port))
@@ -153,166 +155,32 @@ impl ExplainContext<'_> {
                 .as_str()
                 .starts_with(config::OBJECT_PREFIX)
         });
-        let fitting = of_gateways.filter(|it| {
-            parsed
-                .tls
-                .is_none_or(|tls| tls == it.settings.tls.is_some())
-        });
+        let fitting = of_gateways.filter(|it| it.speaks_scheme_of(&parsed));
 
         Ok(fitting
-            .filter_map(|it| self.explain_at(it, request).ok())
+            .filter_map(|it| explain_at(it).ok())
             .find(|it| it.route.is_some())
             .unwrap_or(explanation))
     }
 
-    /// Adds the token exchange to the rules of an explanation. Returns the rejection if the request
-    /// is known to end there.
-    fn explain_exchange(
-        &self,
-        admitted: &AdmittedRequest<'_>,
-        trace: &mut DecisionTrace,
-    ) -> Option<Rejection> {
-        let forgotten = &self.keys.issued.forgotten;
-        let wall = self.world.wall_time();
-        let prospect = token_exchange::prospect(admitted, &trace.tokens, forgotten, wall)?;
-
-        let (result, reason) = match &prospect.rejection {
-            Some(_) => ("refused", "no token is available for the service"),
-            None if prospect.is_cached => (
-                "cached",
-                "an exchanged token for the caller is cached on this node",
-            ),
-            None => (
-                "not_asked",
-                "depends on the issuer, which `shoal explain` does not call",
-            ),
-        };
-        let route = &admitted.live_route.route;
-        trace.rules.push(ExplainedRule {
-            key: "exchange".into(),
-            text: cluster::url_secrets::hide(&prospect.token_url),
-            place: route.place.to_string(),
-            result: result.into(),
-            reason: Some(reason.into()),
-        });
-
-        // A file or a fallback may still answer.
-        if !route.needs_callers_token() {
-            return None;
-        }
-        prospect.rejection
-    }
-
-    fn explain_at(
-        &self,
-        ListenerPorts { settings, ports }: &ListenerPorts,
-        request: &ExplainRequest,
-    ) -> Result<Explanation, String> {
-        let mut parsed = request.parse()?;
-
-        // A tunnel takes the connection before there is a request.
-        let mut server_name = String::new();
-        if parsed.tls.unwrap_or(settings.tls.is_some()) {
-            server_name = normal_name(parsed.server_name.as_deref());
-        }
-        let table = self.snapshot.routing_table();
-        let tunnel = table.find_tunnel(&settings.listener, &server_name);
-        let is_connection = tunnel.is_some() || parsed.is_connection;
-        if is_connection {
-            parsed.parts = tunnel_head(&server_name);
-        }
-
-        let is_passed_through =
-            tunnel.is_some_and(|it| it.matcher.tunnel == Some(TunnelKind::Passthrough));
-        let tls = if is_passed_through {
-            None
-        } else {
-            settings.tls.as_deref()
-        };
-        let connection = ConnectionInfo {
-            port: parsed
-                .port
-                .filter(|port| ports.contains(port))
-                .or(ports.first().copied())
-                .unwrap_or_default(),
-            listener: &settings.listener,
-            facts: parsed.connection_facts(tls.is_some()),
-            tls: tls.map(|tls| (tls, parsed.server_name.as_deref())),
-        };
-
-        let certificate = request
-            .certificate
-            .as_deref()
-            .map(certificate_of_pem)
-            .transpose()
-            .map_err(|error| error.to_string())?;
-
-        let began = self.world.now();
-        let mut hooks = ExplainHooks {
-            context: self,
-            now: began,
-            certificate: if settings.listener.asks_for_certificates() {
-                certificate
-            } else {
-                None
-            },
-            body: request.body.as_deref().map(str::as_bytes),
-            request_id: RequestId::new(UNIX_EPOCH, [0, 0]),
-            trace: DecisionTrace::default(),
-        };
-
-        let uri = parsed.parts.uri.clone();
-        let sent = parsed.parts.headers.clone();
-        let mut kept = None;
-        let arrival = Arrival {
-            uri: &uri,
-            declared_length: parsed.declared,
-            connection,
-            snapshot: self.snapshot,
-        };
-        let parts = &mut parsed.parts;
-        let mut decision = if is_connection {
-            let admitted = admit_tunnel(parts, &arrival, &mut kept, &mut hooks).now_or_never();
-            admitted.map(|admitted| admitted.map_err(EarlyAnswer::from))
-        } else {
-            admit(
-                parts,
-                &mut IncomingBody::Empty,
-                &arrival,
-                &mut kept,
-                &mut hooks,
-            )
-            .now_or_never()
-        };
-
-        if let Some(Ok(admitted)) = &decision
-            && let Some(rejection) = self.explain_exchange(admitted, &mut hooks.trace)
-        {
-            decision = Some(Err(rejection.into()));
-        }
-
-        let (mut prospect, mut errors) = Default::default();
-        if let Some(Ok(admitted)) = &decision {
-            match predict_for_explain(
-                admitted,
-                &parsed.parts,
-                &hooks.request_id,
-                request.body.clone().map(Into::into),
-            ) {
-                Ok(found) => prospect = found,
-                Err(rejection) => {
-                    (errors, decision) =
-                        (rejection.violations().to_vec(), Some(Err(rejection.into())))
-                }
-            }
-        }
-
-        let elapsed = self.world.now().saturating_duration_since(began);
-        let ExplainHooks {
+    fn describe(&self, decided: Decided<'_>) -> Explanation {
+        let Decided {
+            decision,
             mut trace,
+            arrival,
+            parts,
+            sent,
+            is_connection,
             request_id,
-            ..
-        } = hooks;
+            prospect,
+            began,
+        } = decided;
+        let listener = arrival.connection.listener;
+        let elapsed = self.world.now().saturating_duration_since(began);
+        let errors = match &decision {
+            Some(Err(EarlyAnswer::Rejected(why))) => why.violations().to_vec(),
+            _ => Vec::new(),
+        };
 
         if let Some(Ok(admitted)) = &decision {
             trace
@@ -339,20 +207,13 @@ impl ExplainContext<'_> {
                     ..
                 },
             )) => {
-                let (chosen, upstream) = self.chosen_service(live, target, &parsed.parts, &trace);
-                let inputs = head::HeadInputs {
-                    sent: &sent,
-                    snapshot: self.snapshot,
-                    listener: &settings.listener,
-                    keys: self.keys,
-                    accepted_by: trace.accepted.last().map(|(index, _)| *index),
-                    request_id: &request_id,
-                    endpoint: upstream.as_ref().map(|upstream| &upstream.target.authority),
-                    body: &prospect,
-                };
+                let (chosen, upstream) = self.chosen_service(live, target, parts, &trace);
+                let endpoint = upstream.as_ref().map(|upstream| &upstream.target.authority);
+                let inputs = self.head_inputs((arrival, sent), &trace, &request_id, &prospect);
+                let inputs = head::HeadInputs { endpoint, ..inputs };
                 if !is_connection {
-                    head = Some(head::explain(admitted, target, &parsed.parts, &inputs));
-                    hint = upstream.and_then(|upstream| hints::for_call(&sent, &upstream.target));
+                    head = Some(head::explain(admitted, target, parts, &inputs));
+                    hint = upstream.and_then(|upstream| hints::for_call(sent, &upstream.target));
                 }
                 service = Some(chosen);
             }
@@ -360,10 +221,16 @@ impl ExplainContext<'_> {
                 hint = hints::from_rejection(
                     why,
                     trace.route.as_ref().map(|live| &*live.route),
-                    &settings.listener,
+                    listener,
                 );
             }
             _ => {}
+        }
+
+        // Only a running node has the keys that a credential may need.
+        let mut hint = hint.map(|hint| hint.text);
+        if self.cache.is_none() && trace.has_only_unverified_credentials() {
+            hint = Some("without a node, describe the caller with `--as CLIENT`".into());
         }
 
         let cache = decision
@@ -372,7 +239,7 @@ impl ExplainContext<'_> {
             .and_then(|admitted| {
                 let prospect = cache::prospect(
                     admitted,
-                    (&parsed.parts, &arrival),
+                    (parts, arrival),
                     cache::ExplainedCaller {
                         accepted: &trace.accepted,
                         tokens: &trace.tokens,
@@ -384,8 +251,8 @@ impl ExplainContext<'_> {
                 );
 
                 let route = &admitted.live_route.route;
-                let method = route.request.method_for(&parsed.parts.method);
-                let why_not = why_not_copied(admitted, &parsed.parts.headers, prospect.result);
+                let method = route.request.method_for(&parts.method);
+                let why_not = why_not_copied(admitted, &parts.headers, prospect.result);
                 let own = trace.route.as_deref().unwrap_or(admitted.live_route);
                 trace.rules.extend(
                     own.route
@@ -394,8 +261,7 @@ impl ExplainContext<'_> {
                         .map(|mirror| ExplainedRule::from_mirror(mirror, route, method, why_not)),
                 );
 
-                let skipped = parsed
-                    .parts
+                let skipped = parts
                     .extensions
                     .get::<SkippedServices>()
                     .map_or(&[][..], |skipped| &skipped.0);
@@ -425,7 +291,7 @@ impl ExplainContext<'_> {
         let limits = trace
             .route
             .as_ref()
-            .map(|live| self.limits(live, &parsed.parts, &trace, missing))
+            .map(|live| self.limits(live, parts, &trace, missing))
             .unwrap_or_default();
 
         let is_shed = matches!(
@@ -442,9 +308,9 @@ impl ExplainContext<'_> {
             *detail = format!("service `{service}` is overloaded: {detail}");
         }
 
-        Ok(Explanation {
+        Explanation {
             verdict,
-            listener: settings.listener.name.to_string(),
+            listener: listener.name.to_string(),
             route: trace
                 .route
                 .as_ref()
@@ -457,7 +323,7 @@ impl ExplainContext<'_> {
             limits,
             service,
             head,
-            hint: hint.map(|hint| hint.text),
+            hint,
             cache,
             answer,
             body: trace
@@ -468,7 +334,27 @@ impl ExplainContext<'_> {
             node: self.snapshot.gateway.node.name.to_string(),
             elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX),
             text: None,
-        })
+        }
+    }
+
+    /// `sent` are the headers as the caller has sent them. The result names no endpoint.
+    fn head_inputs<'i>(
+        &'i self,
+        (arrival, sent): (&'i Arrival<'i, 'i>, &'i HeaderMap),
+        trace: &DecisionTrace,
+        request_id: &'i RequestId,
+        body: &'i BodyProspect,
+    ) -> head::HeadInputs<'i> {
+        head::HeadInputs {
+            sent,
+            snapshot: self.snapshot,
+            listener: arrival.connection.listener,
+            keys: self.keys,
+            accepted_by: trace.accepted.last().map(|(index, _)| *index),
+            request_id,
+            endpoint: None,
+            body,
+        }
     }
 
     /// Returns the listener that is named, or else the one with the port of the URL, or else the
@@ -494,7 +380,8 @@ impl ExplainContext<'_> {
             let named = self
                 .listeners
                 .iter()
-                .find(|listener| listener.settings.listener.name.as_str() == name);
+                .filter(|listener| listener.settings.listener.name.as_str() == name)
+                .min_by_key(|listener| !listener.speaks_scheme_of(parsed));
             return named.ok_or_else(|| {
                 format!(
                     "listener `{name}` not found; available listeners: {}",
@@ -503,11 +390,7 @@ impl ExplainContext<'_> {
             });
         }
 
-        let speaks = |listener: &&ListenerPorts| {
-            parsed
-                .tls
-                .is_none_or(|tls| tls == listener.settings.tls.is_some())
-        };
+        let speaks = |listener: &&ListenerPorts| listener.speaks_scheme_of(parsed);
 
         // A tunnel may pass TLS through on a listener that has none itself.
         let table = self.snapshot.routing_table();
@@ -580,16 +463,6 @@ impl ExplainContext<'_> {
         });
 
         let reports = target.to.service.state.report(now).endpoints.into_iter();
-        let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
-        let sent = if is_sent_raw {
-            parts.extensions.get::<RawTarget>()
-        } else {
-            None
-        };
-
-        let path = sent.map_or(target.path.as_str().into(), |sent| {
-            String::from_utf8_lossy(&sent.0)
-        });
         let chosen = ChosenService {
             name: service.name.to_string(),
             by,
@@ -606,7 +479,7 @@ impl ExplainContext<'_> {
                 "all bytes of the connection".into()
             } else {
                 mask_parameters(
-                    &service.path_below_base(&path),
+                    &sent_path(live, target, parts),
                     &live.route.request.query_masked,
                 )
             },
@@ -917,6 +790,17 @@ pub fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
             retry_after_s: rejection.retry_after().map(seconds_rounded_up),
         },
     }
+}
+
+/// Returns the path and query as the endpoint gets them.
+fn sent_path(live: &LiveRoute, target: &ForwardTarget<'_>, parts: &Parts) -> String {
+    let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
+    let raw = parts.extensions.get::<RawTarget>().filter(|_| is_sent_raw);
+    let path = raw.map_or(target.path.as_str().into(), |raw| {
+        String::from_utf8_lossy(&raw.0)
+    });
+
+    target.to.service.service.path_below_base(&path).to_string()
 }
 
 fn explained_cache(prospect: CacheProspect, route: &Route) -> Option<ExplainedCache> {

@@ -40,6 +40,9 @@ pub struct ChangeReport {
     /// The outcome for each document, if the change or rollback covers several documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<DocumentOutcome>>,
+    /// For a directory: the documents that only the cluster has, and that stay.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlisted: Vec<Arc<str>>,
     /// A sentence for each queue whose messages the configuration change leaves behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_behind: Option<Vec<String>>,
@@ -111,6 +114,9 @@ pub struct DocumentOutcome {
     pub same: bool,
     pub exists: bool,
     pub created: bool,
+    /// Whether the change removes the document.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     pub revision: Option<String>,
     pub previous: Option<String>,
     /// A one-line summary of `diff`. Absent, as `diff` is, if no route, service or other definition

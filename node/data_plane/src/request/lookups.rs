@@ -15,17 +15,20 @@ use crate::request::{
         action::{self, ReceivedTarget},
         conditions,
     },
+    features::conditions::ConditionHooks,
     finish::privacy::FOR_CDNS,
     rejection::Rejection,
     state::{
         admitted::{AdmittedRequest, ResolvedAction},
         context::RequestContext,
+        facts::RequestFacts,
+        head::Arrival,
         lookup_results::LookupResults,
     },
 };
-use config::{LookupConfig, LookupFailure, Route};
+use config::{GivenAnswers, LookupConfig, LookupFailure, Route};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http::{HeaderName, HeaderValue, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use live::{auth::HeaderEdit, snapshot::LiveLookup};
 use std::{sync::Arc, time::Duration};
 use telemetry::{otlp::CallPurpose, rule_notes::LookupResult};
@@ -55,14 +58,74 @@ pub(super) async fn run(
     context.attempts.count_as_waited(waited, now);
     ended?;
 
-    conditions::evaluate_after_lookups(admitted, parts, context)?;
-    if let Some(missing) = needed_values::first_missing(admitted, parts, context) {
-        let notes = context.report.rules.get_or_insert_default();
-        notes.lookup_error = Some(format!("no usable value for {}", missing.value));
-        return Err(missing.rejection);
+    complete(admitted, parts, context).map_err(|(rejection, note)| {
+        if note.is_some() {
+            context.report.rules.get_or_insert_default().lookup_error = note;
+        }
+        rejection
+    })
+}
+
+/// Runs the lookups as [`run`] does, with the answers that a test gives. `Err` names a lookup that
+/// would have to be sent.
+pub fn run_given(
+    admitted: &mut AdmittedRequest<'_>,
+    (parts, arrival): (&Parts, &Arrival<'_, '_>),
+    answers: &GivenAnswers,
+    hooks: &mut impl ConditionHooks,
+) -> Result<Result<(), Rejection>, Arc<str>> {
+    let route = &admitted.live_route.route;
+    let evaluated = admitted.checked.evaluated.get_or_insert_default();
+    evaluated.lookups = Some(LookupResults::new(route.lookups()));
+    let results = admitted.checked.lookups().expect("they were just made");
+
+    let is_next = |config: &&Arc<LookupConfig>| {
+        !results.has_ended(&config.name) && config.needs.iter().all(|it| results.has_ended(it))
+    };
+    while let Some(config) = route.lookups().iter().find(is_next) {
+        let name = &config.name;
+        let Some(lookup) = arrival.snapshot.lookup(name) else {
+            return Ok(Err(Rejection::LookupFailed));
+        };
+
+        let values = request::Values {
+            admitted,
+            parts,
+            listener: &arrival.connection.listener.name,
+            facts: &*hooks,
+        };
+        let ended = match values.request(lookup, HeaderMap::new()) {
+            Ok(_) => fetch::judge_given(lookup, answers.get(name).ok_or(name.clone())?, admitted),
+            Err(failure) => Err(failure),
+        };
+
+        match ended.unwrap_or_else(Ended::Failed) {
+            Ended::Answered { value, .. } => results.set(name, Some(value)),
+            Ended::Refused { status, .. } => return Ok(Err(Rejection::LookupStatus(status))),
+            Ended::Failed(why) if goes_on(config, &why, admitted) => results.set(name, None),
+            Ended::Failed(why) => return Ok(Err(why.into_rejection())),
+        }
     }
 
-    resolve_target_again(admitted, parts, context)
+    Ok(complete(admitted, parts, hooks).map_err(|(rejection, _)| rejection))
+}
+
+/// Runs the parts of admission that read lookups. A rejection may come with a note for the log.
+fn complete(
+    admitted: &mut AdmittedRequest<'_>,
+    parts: &Parts,
+    hooks: &mut impl ConditionHooks,
+) -> Result<(), (Rejection, Option<String>)> {
+    conditions::evaluate_after_lookups(admitted, parts, hooks).map_err(|why| (why, None))?;
+    if let Some(missing) = needed_values::first_missing(admitted, parts, hooks) {
+        let note = format!("no usable value for {}", missing.value);
+        return Err((missing.rejection, Some(note)));
+    }
+
+    resolve_target_again(admitted, parts, hooks).map_err(|why| {
+        let note = why.detail().into_owned();
+        (why, Some(note))
+    })
 }
 
 /// Returns what is left of the route's `total` deadline, if it has one.
@@ -150,25 +213,14 @@ fn conclude(
         Ended::Failed(failure) => failure,
     };
 
-    // A route may allow for the outage of a guard, which a caller must not be able to feign.
-    let has_needs = config.needs.iter().all(|it| results.whole(it).is_some());
-    let may_be_feigned = failure.is_withheld_by_caller()
-        || (failure.is_of_expression() && has_needs)
-        || failure.is_rejection_by_service();
-    let is_evaded = failure.is_forced_by_caller()
-        || (may_be_feigned && is_guard(config, &admitted.live_route.route));
-
-    let goes_on = config.failure == LookupFailure::Pass && !is_evaded;
+    let goes_on = goes_on(config, &failure, admitted);
     if !goes_on || notes.lookup_error.is_none() {
         notes.lookup_error = Some(format!("{}: {failure}", config.name));
         notes.lookup_service = (result == LookupResult::Failed).then(|| config.service.clone());
     }
 
     if !goes_on {
-        return Err(match failure {
-            Failure::Value(rejection) => rejection,
-            _ => Rejection::LookupFailed,
-        });
+        return Err(failure.into_rejection());
     }
 
     results.set(&config.name, None);
@@ -182,6 +234,21 @@ fn conclude(
             .extend(FOR_CDNS.map(HeaderEdit::Remove));
     }
     Ok(())
+}
+
+/// Whether the request goes on without a lookup that has failed.
+fn goes_on(config: &LookupConfig, failure: &Failure, admitted: &AdmittedRequest<'_>) -> bool {
+    let results = admitted.checked.lookups().expect("`run` has made them");
+
+    // A route may allow for the outage of a guard, which a caller must not be able to feign.
+    let has_needs = config.needs.iter().all(|it| results.whole(it).is_some());
+    let may_be_feigned = failure.is_withheld_by_caller()
+        || (failure.is_of_expression() && has_needs)
+        || failure.is_rejection_by_service();
+    let is_evaded = failure.is_forced_by_caller()
+        || (may_be_feigned && is_guard(config, &admitted.live_route.route));
+
+    config.failure == LookupFailure::Pass && !is_evaded
 }
 
 /// Whether a lookup's answer may refuse a request: by its status, through a condition, or through
@@ -199,7 +266,7 @@ fn is_guard(lookup: &LookupConfig, route: &Route) -> bool {
 fn resolve_target_again(
     admitted: &mut AdmittedRequest<'_>,
     parts: &Parts,
-    context: &mut RequestContext,
+    facts: &mut impl RequestFacts,
 ) -> Result<(), Rejection> {
     let ResolvedAction::Forward(target) = &mut admitted.action else {
         return Ok(());
@@ -211,11 +278,7 @@ fn resolve_target_again(
     };
     let (live, identity) = (admitted.live_route, admitted.identity.as_deref());
     let checked = &admitted.checked;
-    let again = action::forward_target(live, target.to, checked, identity, parts, sent, context)
-        .inspect_err(|why| {
-            let notes = context.report.rules.get_or_insert_default();
-            notes.lookup_error = Some(why.detail().into_owned());
-        })?;
+    let again = action::forward_target(live, target.to, checked, identity, parts, sent, facts)?;
 
     target.path = again.path;
     Ok(())

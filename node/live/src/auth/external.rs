@@ -21,12 +21,14 @@ use super::AuthSetupError;
 use actors::credentials::{forgotten::ForgottenAnswers, identity::Identity};
 use bytes::Bytes;
 use cluster::{World, lock, log};
-use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
+use config::{
+    EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, GivenAnswer, ProviderName,
+};
 use error::ExternalAuthError;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use outbound::{
     answer_cache::AnswerCache,
-    http_client::parse_url,
+    http_client::{HttpResponse, parse_url},
     upstream::{OutageHistory, PrivateConnections, Upstream, Upstreams},
 };
 use real_world::address_guard::ConnectingPart;
@@ -274,11 +276,7 @@ impl ExternalAuth {
             };
 
         self.record(judged.as_ref().err(), &**world);
-
-        match judged {
-            Ok(decided) => decided.map_err(ExternalRefusal::Refused),
-            Err(_) => Err(ExternalRefusal::Unavailable),
-        }
+        decision(judged)
     }
 
     async fn exchange(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Judgement {
@@ -308,6 +306,38 @@ impl ExternalAuth {
             }
             ExternalAuthProtocol::Grpc => grpc_check::judge(asked, answer),
         }
+    }
+
+    /// Returns the decision that a test's answer stands for. That of a gRPC service is given as its
+    /// status and the headers that it sets.
+    pub fn judge_given(
+        &self,
+        asked: &ExternalAuthRequest<'_>,
+        given: &GivenAnswer,
+    ) -> Result<ExternalAccept, ExternalRefusal> {
+        let answer = HttpResponse {
+            status: given.status,
+            headers: given.headers.clone(),
+            body: given.body.clone(),
+            trailers: None,
+        };
+
+        let judged = match self.policy.protocol {
+            ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || ()),
+            ExternalAuthProtocol::Grpc if answer.status.is_success() => {
+                let set = answer.headers.iter();
+                Ok(Ok(ExternalAccept {
+                    caller: ToldCaller::read(&answer.headers),
+                    request_edits: set
+                        .map(|(name, value)| HeaderEdit::Set(name.clone(), value.clone()))
+                        .collect(),
+                    response_edits: Vec::new(),
+                }))
+            }
+            _ => http_check::judge(&self.policy, asked, answer),
+        };
+
+        decision(judged)
     }
 
     fn log_undefined(&self, world: &dyn World) {
@@ -355,6 +385,13 @@ impl ExternalAuth {
             ),
             _ => {}
         }
+    }
+}
+
+fn decision(judged: Judgement) -> Result<ExternalAccept, ExternalRefusal> {
+    match judged {
+        Ok(decided) => decided.map_err(ExternalRefusal::Refused),
+        Err(_) => Err(ExternalRefusal::Unavailable),
     }
 }
 

@@ -1,38 +1,20 @@
 //! `shoal apply DIR` and `shoal diff DIR`: treat all configuration documents listed in a directory
 //! as one change.
 
-use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
-use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
-use api::documents::{ChangeReport, Directory, DocumentOutcome, ListedDocument, NO_REVISION};
+use super::{ApplyArgs, DiffArgs, DraftArgs, Target, note_skipped_sections, print_errors, text};
+use crate::cli::{CliContext, CliError, Exit, Terminal, error};
+use api::documents::{ChangeReport, Directory, DocumentFiles, DocumentOutcome, NO_REVISION};
+use config::OsSource;
+use config_reader::directory::{DirectoryError, DocumentDirectory, INDEX};
 use http::Method;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ffi::OsString,
-    path::{Component, Path, PathBuf},
-    sync::Arc,
-};
-
-/// The file that lists the documents of a directory.
-pub(super) const INDEX: &str = "documents.toml";
+use std::path::Path;
 
 pub(super) const PATH: &str = "/v1/changes";
 
 /// The value of `--expect` for a directory: each document must be at the revision that was
 /// exported.
 const AS_EXPORTED: &str = "exported";
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct IndexEntry {
-    /// The document's main file, relative to the directory.
-    pub(super) file: Option<PathBuf>,
-    pub(super) revision: Option<String>,
-    /// Whether the change removes the document.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) remove: bool,
-}
 
 pub(super) fn apply(
     args: &ApplyArgs,
@@ -50,7 +32,7 @@ pub(super) fn apply(
         ));
     }
 
-    let mut directory = read(&args.draft, &args.change.node.admin, context, terminal)?;
+    let mut directory = read(&args.draft, context, terminal)?;
     if directory.documents.is_empty() && directory.remove.is_empty() {
         writeln!(
             terminal.err,
@@ -73,10 +55,7 @@ pub(super) fn diff(
     terminal: &mut Terminal<'_>,
 ) -> Result<bool, CliError> {
     let admin = &args.node.admin;
-    let body = json!(expecting(
-        &read(&args.draft, admin, context, terminal)?,
-        None
-    ));
+    let body = json!(expecting(&read(&args.draft, context, terminal)?, None));
 
     let path = format!("{PATH}/diff?impact={}", args.impact);
     let draft = admin.send_change((Method::POST, &path), None, Some(&body), context, terminal)?;
@@ -87,11 +66,9 @@ pub(super) fn diff(
     Ok(draft.same)
 }
 
-/// Reads the configuration documents of a directory with the revisions that they were exported at,
-/// and names those of the cluster that the directory lacks.
+/// Reads the configuration documents of a directory with the revisions that they were exported at.
 fn read(
     args: &DraftArgs,
-    admin: &AdminClient,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Directory, CliError> {
@@ -102,141 +79,93 @@ fn read(
         ));
     }
 
-    let (directory, _) = read_listed(&args.file, context, terminal)?;
-    for listed in admin
-        .fetch_all::<ListedDocument>(DOCUMENTS, context)?
-        .content
-    {
-        let name = listed.summary.document;
-        if !directory.expect.contains_key(&name) {
-            writeln!(
-                terminal.err,
-                "document `{name}` is not in the directory and is left unchanged; to remove it, \
-                 add an entry with `remove = true`"
-            )?;
-        }
+    let DocumentDirectory {
+        index, documents, ..
+    } = read_directory(&args.file, context, terminal)?;
+    if args.prune && documents.is_empty() {
+        return Err(CliError::usage(
+            format!("{INDEX} lists no documents, so `--prune` would remove all"),
+            "to remove documents, list them with `remove = true`",
+        ));
     }
 
-    Ok(directory)
+    let removed = index.iter().filter(|(_, entry)| entry.remove);
+    Ok(Directory {
+        documents: (documents.into_iter())
+            .map(|it| (it.name, DocumentFiles::encode(&it.content)))
+            .collect(),
+        remove: removed.map(|(name, _)| name.clone()).collect(),
+        prune: args.prune,
+        expect: (index.into_iter())
+            .map(|(name, entry)| (name, entry.revision.unwrap_or(NO_REVISION.into())))
+            .collect(),
+    })
 }
 
-/// Reads the documents of a directory, and asks no node. Also returns the folder of each.
-pub(crate) fn read_listed(
+/// Reads the documents of a directory, and says what it leaves out.
+pub(crate) fn read_directory(
     path: &Path,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
-) -> Result<(Directory, BTreeMap<Arc<str>, PathBuf>), CliError> {
-    let file = path.join(INDEX);
-    let unreadable = |why: String| {
-        let help = Some(
-            "create the file with `shoal config export DIR`; each document needs a `[NAME]` \
-             section with `file = \"NAME/main-file.toml\"`"
-                .into(),
-        );
+) -> Result<DocumentDirectory, CliError> {
+    let source = OsSource::new((*context.environment).clone());
+    let directory = DocumentDirectory::read(path, &source).map_err(|error| {
+        let (code, help) = match &error {
+            DirectoryError::Document(problems) => return print_errors(problems, terminal),
+            DirectoryError::Index { .. } => (
+                error::NO_FILE,
+                "create the file with `shoal config export DIR`; each document needs a `[NAME]` \
+                 section with `file = \"NAME/main-file.toml\"`",
+            ),
+            DirectoryError::UnlistedFolder(_) => (
+                error::UNLISTED_FOLDER,
+                "list its document as `[NAME]` with `file = \"FOLDER/main-file.toml\"`, or move \
+                 the folder out of the directory",
+            ),
+        };
+
         CliError {
             exit: Exit::Errors,
-            code: error::NO_FILE,
-            message: format!("cannot read {}: {why}", file.display()),
-            help,
+            code,
+            message: error.to_string(),
+            help: Some(help.into()),
         }
-    };
+    })?;
 
-    let bytes = context
-        .world
-        .disk()
-        .read(&file)
-        .map_err(|error| unreadable(error.to_string()))?;
-    let text = String::from_utf8_lossy(&bytes);
-    let index: BTreeMap<Arc<str>, IndexEntry> = toml::from_str(::config::strip_bom(&text))
-        .map_err(|error| unreadable(error.to_string()))?;
-
-    let mut directory = Directory {
-        documents: BTreeMap::new(),
-        remove: Vec::new(),
-        expect: BTreeMap::new(),
-    };
-
-    // The files and folders at the top that have a part of a listed document.
-    let mut used = BTreeSet::from([OsString::from(INDEX)]);
-    let top = |path: &Path| {
-        path.components()
-            .find(|part| matches!(part, Component::Normal(_)))
-            .map(|part| part.as_os_str().to_owned())
-    };
-
-    let mut folders = BTreeMap::new();
-    for (name, entry) in index {
-        directory
-            .expect
-            .insert(name.clone(), entry.revision.unwrap_or(NO_REVISION.into()));
-        used.extend(entry.file.as_deref().and_then(top));
-        if entry.remove {
-            directory.remove.push(name);
-            continue;
-        }
-
-        let main = entry.file.ok_or_else(|| {
-            unreadable(format!(
-                "`[{name}]` must set either `file` or `remove = true`"
-            ))
-        })?;
-        let (_, content) = DraftArgs {
-            file: path.join(&main),
-            name: Some(name.to_string()),
-        }
-        .pack(context, terminal)?;
-
-        used.extend(
-            content
-                .files
-                .keys()
-                .filter_map(|path| top(&main.with_file_name(&**path))),
-        );
-        folders.insert(name.clone(), path.join(main).with_file_name(""));
-        directory.documents.insert(name, content);
+    note_skipped_sections(
+        &Vec::from_iter(directory.skipped_sections.clone()),
+        terminal,
+    )?;
+    for file in &directory.skipped_files {
+        writeln!(
+            terminal.err,
+            "skipped {}: not listed in {INDEX}",
+            file.display()
+        )?;
     }
-
-    let disk = context.world.disk();
-    let is_toml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "toml");
-    for path in disk.list(path).unwrap_or_default() {
-        let is_unused = path
-            .file_name()
-            .is_some_and(|name| !used.contains(name) && !name.as_encoded_bytes().starts_with(b"."));
-        if is_unused
-            && (is_toml(&path)
-                || disk
-                    .list(&path)
-                    .is_ok_and(|files| files.iter().any(is_toml)))
-        {
-            writeln!(
-                terminal.err,
-                "skipped {}: not listed in {INDEX}",
-                path.display()
-            )?;
-        }
-    }
-
-    Ok((directory, folders))
+    Ok(directory)
 }
 
 /// Returns the request that applies a directory of configuration documents. After a dry run, it
-/// requires each document to still be at the revision that the dry run has found.
+/// requires each document to still be at the revision that the dry run has found, and removes only
+/// those that the dry run has shown.
 pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -> Directory {
-    let found = dry_run
-        .into_iter()
-        .flat_map(|report| report.documents.iter().flatten());
-    let expect = found
-        .map(|it| {
-            (
-                it.document.clone(),
-                it.served_revision().unwrap_or(NO_REVISION).into(),
-            )
-        })
-        .collect();
+    let Some(found) = dry_run.and_then(|report| report.documents.as_ref()) else {
+        return Directory {
+            expect: Default::default(),
+            ..directory.clone()
+        };
+    };
 
+    let revision = |it: &DocumentOutcome| it.served_revision().unwrap_or(NO_REVISION).into();
+    let names = found.iter().map(|it| it.document.clone());
     Directory {
-        expect,
-        ..directory.clone()
+        documents: directory.documents.clone(),
+        remove: (names.clone())
+            .filter(|name| !directory.documents.contains_key(name))
+            .collect(),
+        prune: false,
+        expect: names.zip(found.iter().map(revision)).collect(),
     }
 }
 
@@ -257,6 +186,7 @@ pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeRe
             same,
             exists,
             created,
+            removed: _,
             revision,
             previous,
             summary,
@@ -268,6 +198,7 @@ pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeRe
         } else {
             ChangeReport {
                 members: whole.members.clone(),
+                unlisted: whole.unlisted.clone(),
                 ..ChangeReport::default()
             }
         };

@@ -1,16 +1,17 @@
 //! `shoal config export`: updates a directory so that it has exactly the configuration documents
 //! that are being served. It deletes only files that an earlier export has written.
 
-use super::{
-    DOCUMENTS, ReadArgs,
-    directory::{INDEX, IndexEntry},
-    document_path,
-};
+use super::{DOCUMENTS, ReadArgs, document_path};
 use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
-use ::config::{ConfigSource, DocumentContent, OsSource, with_plain_line_ends};
+use ::config::{
+    ConfigSource, DocumentContent, OsSource, documents::entries_of, with_plain_line_ends,
+};
 use api::documents::{DocumentFiles, ListedDocument, RevisionWithFiles};
 use cluster::documents::BlobId;
-use config_reader::pack_document;
+use config_reader::{
+    directory::{INDEX, IndexEntry},
+    pack_document,
+};
 use serde_json::json;
 use std::{
     cell::RefCell,
@@ -380,11 +381,11 @@ impl ConfigSource for DirectoryAfter<'_> {
         let below = self
             .files
             .range(own.to_path_buf()..)
-            .map(|(path, _)| path)
+            .map(|(path, _)| path.as_path())
             .take_while(|path| path.starts_with(own));
 
-        let mut all: BTreeSet<PathBuf> = below
-            .filter(|path| path.parent() == Some(own))
+        let mut all: BTreeSet<PathBuf> = entries_of(own, below)
+            .iter()
             .map(|path| self.directory.join(path))
             .collect();
         all.extend(self.disk.list(directory).unwrap_or_default());
@@ -412,7 +413,7 @@ pub(super) fn content_of(
         .ok_or_else(|| admin.version_mismatch("document files are missing or invalid"))
 }
 
-pub(super) fn write_file(path: &Path, bytes: &[u8], context: &CliContext) -> Result<(), CliError> {
+pub(crate) fn write_file(path: &Path, bytes: &[u8], context: &CliContext) -> Result<(), CliError> {
     let written = path
         .parent()
         .map_or(Ok(()), std::fs::create_dir_all)

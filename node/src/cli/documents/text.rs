@@ -21,7 +21,7 @@ fn items<T>(list: &Option<Vec<T>>) -> &[T] {
     list.as_deref().unwrap_or_default()
 }
 
-fn names(all: &[impl AsRef<str>]) -> String {
+pub(crate) fn names(all: &[impl AsRef<str>]) -> String {
     let some = all
         .iter()
         .take(NAMED_MAX)
@@ -72,12 +72,15 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
 
     if draft.against_files != Some(true) {
         for one in items(&draft.documents) {
-            let summary = if one.same && one.summary.is_none() {
-                "no difference"
-            } else {
-                difference(one.summary.as_deref().unwrap_or("nothing"))
+            let _ = match (&one.summary, one.removed) {
+                (None, _) if one.same => continue,
+                (None, true) => writeln!(out, "{}: removed", one.document),
+                (Some(summary), true) => writeln!(out, "{}: removed; {summary}", one.document),
+                (summary, false) => {
+                    let summary = difference(summary.as_deref().unwrap_or("nothing"));
+                    writeln!(out, "{}: {summary}", one.document)
+                }
             };
-            let _ = writeln!(out, "{}: {summary}", one.document);
         }
     }
 
@@ -95,6 +98,11 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
     };
     let _ = writeln!(out, "{about}: {summary}");
     out += &change_lines(&draft.diff);
+
+    if !draft.unlisted.is_empty() {
+        let unlisted = names(&draft.unlisted);
+        let _ = writeln!(out, "only in the cluster, and left unchanged: {unlisted}");
+    }
 
     out += &left_behind(draft);
     out += &member_lines(members);

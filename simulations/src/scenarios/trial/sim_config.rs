@@ -9,11 +9,12 @@ use super::{
         cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan},
         spike::CALLERS_NETWORK,
     },
+    directory,
     service::EndpointPorts,
     store::STORE,
 };
 use cluster::lock;
-use config::{BanRule, ConfigSource, GatewayConfig, OsSource, Rate};
+use config::{BanRule, ConfigSource, GatewayConfig, OsSource, Rate, documents::entries_of};
 use config_reader::LoadResult;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -70,6 +71,8 @@ struct RecordingSource<'a> {
 #[derive(Clone, Default)]
 struct MadeUp {
     files: bool,
+    /// The files that are read in place of those on the disk.
+    in_place: BTreeMap<PathBuf, Vec<u8>>,
     variables: BTreeSet<String>,
 }
 
@@ -100,10 +103,14 @@ impl Recorded {
 
     /// Makes up missing files, and each variable whose value adds no error. So one that has a
     /// default, such as an address, keeps that.
-    fn load_with_made_up_secrets(path: &Path, environment: &HashMap<String, String>) -> Self {
+    fn load_with_made_up_secrets(
+        path: &Path,
+        environment: &HashMap<String, String>,
+        made_up: MadeUp,
+    ) -> Self {
         let mut made_up = MadeUp {
             files: true,
-            ..MadeUp::default()
+            ..made_up
         };
         let mut best = Self::load(path, environment, &made_up);
 
@@ -141,7 +148,8 @@ fn or_made_up(path: &Path, read: io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
 
 impl ConfigSource for RecordingSource<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let read = self.os.read(path);
+        let in_place = self.made_up.in_place.get(path).cloned();
+        let read = in_place.map_or_else(|| self.os.read(path), Ok);
         let content = if self.made_up.files {
             or_made_up(path, read)?
         } else {
@@ -187,12 +195,7 @@ impl ConfigSource for StoredSource<'_> {
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self
-            .files
-            .keys()
-            .filter(|path| path.parent() == Some(folder))
-            .cloned()
-            .collect())
+        Ok(entries_of(folder, self.files.keys().map(PathBuf::as_path)))
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -213,21 +216,31 @@ fn gateway_or_problems(loaded: LoadResult) -> Result<GatewayConfig, String> {
 }
 
 impl SimConfig {
-    /// Reads an operator's file.
+    /// Reads an operator's file, or a directory of documents with a node's file, if there is one.
     pub(super) fn read(
         path: &Path,
+        own: Option<&Path>,
         mut environment: HashMap<String, String>,
     ) -> Result<Self, String> {
-        let path =
-            std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
-
         // Simulated nodes have names of their own.
         environment.insert(config_reader::HOST_NAME_VARIABLE.into(), "node".into());
 
-        let mut recorded = Recorded::load(&path, &environment, &MadeUp::default());
+        let mut made_up = MadeUp::default();
+        let source = OsSource::new(environment.clone());
+        let path = if source.list(path).is_ok() {
+            let main;
+            (main, made_up.in_place) = directory::as_files(path, own, &source)?;
+            main
+        } else if own.is_some() {
+            return Err(format!("{} is no directory of documents", path.display()));
+        } else {
+            std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?
+        };
+
+        let mut recorded = Recorded::load(&path, &environment, &made_up);
         if recorded.errors() > 0 {
             // If made-up secrets do not help, the original problems are reported.
-            let with_secrets = Recorded::load_with_made_up_secrets(&path, &environment);
+            let with_secrets = Recorded::load_with_made_up_secrets(&path, &environment, made_up);
             if with_secrets.errors() == 0 {
                 recorded = with_secrets;
             }

@@ -14,7 +14,7 @@ use shoal_tests::{
 };
 use std::fs;
 
-fn body_of(documents: &[(&str, &str)]) -> Value {
+pub(super) fn body_of(documents: &[(&str, &str)]) -> Value {
     let one = |(name, text): &(&str, &str)| {
         (
             name.to_string(),

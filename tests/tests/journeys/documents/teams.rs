@@ -20,14 +20,14 @@ use shoal_tests::{
 use std::{cell::Cell, fs, net::SocketAddr, path::Path};
 
 /// An operator who is confined to the documents whose names begin with that of the team.
-struct Team<'n> {
+pub(super) struct Team<'n> {
     node: &'n Node,
     name: &'static str,
     token: String,
 }
 
 impl<'n> Team<'n> {
-    async fn new(node: &'n Node, name: &'static str) -> Self {
+    pub(super) async fn new(node: &'n Node, name: &'static str) -> Self {
         let made = node
             .post(
                 "/v1/tokens",
@@ -46,11 +46,11 @@ impl<'n> Team<'n> {
         }
     }
 
-    async fn call(&self, line: &str, body: Value) -> Answer {
+    pub(super) async fn call(&self, line: &str, body: Value) -> Answer {
         call(self.node, &self.token, line, "", &body).await
     }
 
-    async fn apply(&self, text: &str) -> Answer {
+    pub(super) async fn apply(&self, text: &str) -> Answer {
         self.call(
             &format!("PUT /v1/documents/{}", self.name),
             json!({ "main": "a.toml", "files": { "a.toml": text } }),
@@ -58,7 +58,7 @@ impl<'n> Team<'n> {
         .await
     }
 
-    async fn roll_back(&self) -> Answer {
+    pub(super) async fn roll_back(&self) -> Answer {
         self.call(
             &format!("POST /v1/documents/{}/rollback", self.name),
             json!({}),

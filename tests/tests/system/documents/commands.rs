@@ -487,7 +487,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
         &shoal,
         &format!("apply {exported} --now --expect exported"),
         0,
-        &["main: no difference", "a: no difference"],
+        &["no difference"],
     )
     .await;
 

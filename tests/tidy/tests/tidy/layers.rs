@@ -76,7 +76,9 @@ const LAYERS: &[(&str, &[&str])] = &[
         "config/reader/src/",
         &[
             "diff",
+            "directory",
             "pack",
+            "route_tests",
             "assembly",
             "check",
             "bypass",
@@ -93,6 +95,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "config/src/",
         &[
             "newer_protection",
+            "route_test",
             "changes",
             "way_back",
             "own_addresses",

@@ -33,16 +33,12 @@ pub(super) fn explain(
     parts: &Parts,
     inputs: &HeadInputs<'_>,
 ) -> ExplainedHead {
-    let mut headers = endpoint_headers(admitted, target, parts.clone(), inputs);
-    inputs.body.describe(&mut headers);
-
+    let headers = endpoint_headers(admitted, target, parts.clone(), inputs);
     let route = &admitted.live_route.route;
-    let redacted = &inputs.snapshot.gateway.telemetry.access_log.redact;
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {
-        let is_secret = value.is_sensitive() || redacted.contains(name);
         (
             name.to_string(),
-            if is_secret {
+            if value.is_sensitive() {
                 MASKED.into()
             } else {
                 super::header_text(value)
@@ -74,7 +70,8 @@ pub(super) fn explain(
     }
 }
 
-fn endpoint_headers(
+/// Returns the headers that the endpoint would get. Those that must not be shown are sensitive.
+pub(super) fn endpoint_headers(
     admitted: &AdmittedRequest<'_>,
     target: &ForwardTarget<'_>,
     mut parts: Parts,
@@ -136,6 +133,15 @@ fn endpoint_headers(
 
     if let Some(host) = host {
         headers.insert(header::HOST, host.clone());
+    }
+
+    inputs.body.describe(&mut headers);
+    let redacted = &inputs.snapshot.gateway.telemetry.access_log.redact;
+    for (_, value) in headers
+        .iter_mut()
+        .filter(|(name, _)| redacted.contains(name))
+    {
+        value.set_sensitive(true);
     }
 
     headers

@@ -3,11 +3,12 @@
 
 use super::{
     AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute,
-    OtherRouteReason,
+    OtherRouteReason, decision::Given,
 };
 use actors::{
     credentials::{
         api_keys::{ApiKey, ApiKeyRegistry, RefusedApiKey},
+        assumed,
         certificate::PresentedCertificate,
         identity::Identity,
         token_verifier::TokenRefusal,
@@ -18,8 +19,8 @@ use actors::{
 use cache::key::KeyWriter;
 use cluster::bans::subject_text;
 use config::{
-    Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest,
-    RoutingTable, Secret, ServiceName,
+    AssumedCaller, AuthMethod, AuthProvider, Expression, Importance, LimitName, Route,
+    RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, Secret, ServiceName,
 };
 use data_plane::request::{
     AdmitHooks, AuthHooks, BanHooks, BodyHooks, CheckedRequest, ChoiceHooks, ConditionHooks,
@@ -39,7 +40,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
-use telemetry::request_id::RequestId;
+use telemetry::{request_id::RequestId, request_sample::ProviderAnswer};
 
 const NEEDS_BODY: &str =
     "cannot verify the signature without the request body; pass it with `--body`";
@@ -51,6 +52,9 @@ pub(super) struct ExplainHooks<'a> {
     pub(super) now: Instant,
     pub(super) certificate: Option<PresentedCertificate>,
     pub(super) body: Option<&'a [u8]>,
+    pub(super) caller: Option<&'a AssumedCaller>,
+    /// `None` unless the request is that of a test.
+    pub(super) given: Option<Given<'a>>,
     /// The request id of the request that `shoal explain` describes: all zeros, because it is not a
     /// real request.
     pub(super) request_id: RequestId,
@@ -65,7 +69,17 @@ pub(super) struct DecisionTrace {
     pub(super) others: Vec<OtherRoute>,
     pub(super) left_out: usize,
     pub(super) route: Option<Arc<LiveRoute>>,
+    /// The routes that have led to `route`, its version or its operation.
+    pub(super) outer_routes: Vec<Arc<LiveRoute>>,
+    /// Whether a route was passed over because it is for other listeners. Only a test notes that.
+    pub(super) has_route_at_other_listener: bool,
     identity: Option<Arc<Identity>>,
+    /// The indexes of the providers for which the assumed caller has a credential.
+    pub(super) assumed_by: Vec<u32>,
+    /// Whether the request has a credential that only the keys of a running node can verify.
+    has_unverified_credential: bool,
+    /// The external provider or the lookup for which a test has no answer.
+    pub(super) unanswered: Option<String>,
     pub(super) accepted: Vec<AcceptedCaller>,
     pub(super) tokens: Vec<SubjectToken>,
     pub(super) importance: Option<Importance>,
@@ -79,6 +93,10 @@ pub(super) struct DecisionTrace {
 }
 
 impl DecisionTrace {
+    pub(super) fn has_only_unverified_credentials(&self) -> bool {
+        self.has_unverified_credential && self.accepted.is_empty()
+    }
+
     pub(super) fn path(&self) -> &str {
         self.understood
             .as_ref()
@@ -124,7 +142,10 @@ impl RequestFacts for ExplainHooks<'_> {
     }
 
     fn random_u64(&mut self) -> u64 {
-        self.context.world.random_u64()
+        match self.given {
+            Some(given) => given.chance,
+            None => self.context.world.random_u64(),
+        }
     }
 }
 
@@ -144,6 +165,16 @@ impl RoutingHooks for ExplainHooks<'_> {
         request: &RoutingRequest<'_>,
     ) -> Option<&'t Arc<Route>> {
         let mut mismatches = RouteMismatches::default();
+
+        // A test shows no alternatives, and finding them may take a look at every route.
+        if self.given.is_some() {
+            let found = table.find(request, &mut mismatches);
+            let mut reasons = mismatches.0.iter().map(|(_, why)| *why);
+            self.trace.has_route_at_other_listener |=
+                reasons.any(|why| why == RouteMismatch::Listener);
+            return found;
+        }
+
         let (winner, outranked) = table.find_with_alternatives(request, &mut mismatches);
         if winner.is_none() {
             table.report_near_misses(request, &mut mismatches);
@@ -165,7 +196,8 @@ impl RoutingHooks for ExplainHooks<'_> {
     }
 
     fn route_found(&mut self, live: &Arc<LiveRoute>, _headers: &HeaderMap) {
-        self.trace.route = Some(live.clone());
+        let outer = self.trace.route.replace(live.clone());
+        self.trace.outer_routes.extend(outer);
     }
 }
 
@@ -186,6 +218,23 @@ impl BodyHooks for ExplainHooks<'_> {
 }
 
 impl AuthHooks for ExplainHooks<'_> {
+    fn recorded_answer(&mut self, live: &LiveProvider) -> Option<ProviderAnswer> {
+        let (caller, provider) = (self.caller?, &live.provider);
+        let route = &*self.trace.route.as_ref()?.route;
+        let providers = &self.context.snapshot.gateway.providers[..];
+        if !assumed::has_credential_for(caller, provider, (route, providers)) {
+            return None;
+        }
+
+        self.trace.assumed_by.push(live.index);
+        Some(
+            match assumed::identity(caller, provider, self.context.keys) {
+                Ok(identity) => ProviderAnswer::Accepted(Arc::new(identity)),
+                Err(why) => ProviderAnswer::KeyRefused(why),
+            },
+        )
+    }
+
     fn client_certificate(&self) -> Option<&PresentedCertificate> {
         self.certificate.as_ref()
     }
@@ -237,7 +286,9 @@ impl AuthHooks for ExplainHooks<'_> {
         identity: &Arc<Identity>,
         token: impl FnOnce() -> Option<Secret>,
     ) {
-        self.trace.tokens.extend(token().map(|token| SubjectToken {
+        let is_assumed = self.trace.assumed_by.contains(&provider.index);
+        let token = token().or_else(|| is_assumed.then(|| Secret::new("assumed")));
+        self.trace.tokens.extend(token.map(|token| SubjectToken {
             provider: provider.provider.clone(),
             token,
             identity: identity.clone(),
@@ -255,6 +306,10 @@ impl AuthHooks for ExplainHooks<'_> {
         result: &'static str,
         why: Option<&CredentialRefusal>,
     ) {
+        use CredentialRefusal::{Key, Password, Signature, Token};
+
+        self.trace.has_unverified_credential |=
+            matches!(why, Some(Key(_) | Token(_) | Password(_) | Signature(_)));
         let identity = self.trace.identity.as_ref();
         self.trace.proofs.push(AuthAttempt {
             provider: provider.provider.name.to_string(),
@@ -265,15 +320,35 @@ impl AuthHooks for ExplainHooks<'_> {
         });
     }
 
-    /// Never completes, because `shoal explain` does not call authentication providers. The
-    /// explanation of the request stops at this step.
+    /// Never completes if a provider would have to be asked. The explanation stops at this step.
     async fn ask_providers(
         &mut self,
-        _: PendingIdentity,
-        _: &MatchedRequest<'_>,
-        _: &mut Parts,
+        pending: PendingIdentity,
+        request: &MatchedRequest<'_>,
+        parts: &mut Parts,
         _: &mut IncomingBody,
     ) -> Result<Option<Arc<Identity>>, Rejection> {
+        if let Some(given) = self.given {
+            let name = match pending.resolve_given(request, parts, given.answers, self) {
+                Ok(identified) => return identified,
+                Err(name) => name,
+            };
+
+            let is_external = |it: &Arc<AuthProvider>| {
+                it.name == name && matches!(it.method, AuthMethod::External(_))
+            };
+            if self
+                .context
+                .snapshot
+                .gateway
+                .providers
+                .iter()
+                .any(is_external)
+            {
+                self.trace.unanswered = Some(format!("provider `{name}`"));
+            }
+        }
+
         std::future::pending().await
     }
 }

@@ -1,5 +1,6 @@
 //! Parses the request that an operator wants to have explained.
 
+use config::AssumedCaller;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, header, request::Parts};
 use protocol::{
     caller_address::ConnectionFacts,
@@ -38,6 +39,9 @@ pub struct ExplainRequest {
     /// The caller's certificate in PEM. It counts as verified if the listener asks for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
+    /// A caller that counts as authenticated, in place of a credential.
+    #[serde(rename = "as", default, skip_serializing_if = "Option::is_none")]
+    pub caller: Option<AssumedCaller>,
 }
 
 /// The values of one header.
@@ -233,6 +237,7 @@ mod tests {
             listener: None,
             body: None,
             certificate: None,
+            caller: None,
         }
     }
 

@@ -7,8 +7,9 @@ use crate::exchange::{
     request::{AdminBody, AdminRequest},
 };
 use api::documents::{ChangeReport, Directory, NO_REVISION};
-use config::AdminRole;
+use config::{AdminRole, is_within_confinement};
 use documents::{ChangeRequest, DocumentEdit, Expectation};
+use std::collections::BTreeSet;
 
 pub(crate) const DIRECTORY_BODY_MAX: usize = 128 << 20;
 
@@ -57,7 +58,8 @@ impl AdminRequest<'_> {
             .filter(|directory| directory.documents.len() + directory.remove.len() > 0);
         let Directory {
             documents,
-            remove,
+            mut remove,
+            prune,
             mut expect,
         } = directory.ok_or_else(|| invalid(form.into()))?;
 
@@ -66,6 +68,20 @@ impl AdminRequest<'_> {
             return Err(invalid(format!(
                 "`{name}` must not be listed in both `documents` and `remove`"
             )));
+        }
+
+        let patterns = self.operator.documents.as_deref();
+        let listed: BTreeSet<_> = documents.keys().chain(&remove).cloned().collect();
+        for name in current.contents.names() {
+            if listed.contains(name) {
+                continue;
+            }
+
+            if prune && patterns.is_none_or(|patterns| is_within_confinement(patterns, name)) {
+                remove.push(name.clone());
+            } else {
+                request.unlisted.push(name.clone());
+            }
         }
 
         for (name, files) in documents

@@ -45,7 +45,7 @@ pub(crate) fn find<'a>(
         .matcher
         .tunnel
         .is_some_and(|kind| kind.terminates_tls(listener));
-    if terminates_tls != arrival.connection.tls.is_some() {
+    if terminates_tls != arrival.connection.facts.tls {
         return Err(Rejection::Misdirected);
     }
 

@@ -8,6 +8,7 @@ pub(crate) use response::{finish, is_open};
 use crate::request::{
     rejection::Rejection,
     state::{
+        admitted::ForwardTarget,
         context::RequestContext,
         grpc_web::WebForm,
         prepared::{JsonCall, Outgoing, PendingCall, PreparedAction},
@@ -16,7 +17,7 @@ use crate::request::{
     },
 };
 use bytes::{Bytes, BytesMut};
-use config::{Route, VersionSource};
+use config::{ApiConfig, Route, VersionSource};
 use http::{
     Extensions, HeaderName, HeaderValue, Method, header, request::Parts, uri::PathAndQuery,
 };
@@ -159,6 +160,84 @@ pub(crate) async fn begin_request(
     call.begin_json(&transcoder).await.map(Some)
 }
 
+/// What the translation would make of a request.
+pub enum PredictedCall {
+    /// The request is a gRPC call already, or its service has no `grpc`.
+    Unchanged,
+    /// The request becomes a call with this path.
+    Translated(PathAndQuery),
+    Unknown,
+}
+
+/// Predicts [`begin`] for gRPC and JSON, for the tests of a configuration.
+pub fn predict(
+    (live, target): (&LiveRoute, &ForwardTarget<'_>),
+    parts: &Parts,
+    body: &[u8],
+    apis: &[Arc<ApiConfig>],
+) -> Result<PredictedCall, Rejection> {
+    let service = &target.to.service;
+    let (Some(methods), Some(settings)) = (&service.methods, &service.service.grpc) else {
+        return Ok(PredictedCall::Unchanged);
+    };
+
+    let (path, headers) = (&target.path, &parts.headers);
+    if transcoding::is_grpc_content(headers) {
+        return match WebForm::from_headers(headers) {
+            _ if !settings.allows_call(path.path()) => Err(CallRefusal::Path.into()),
+            Some(_) => Ok(PredictedCall::Translated(path.clone())),
+            None => Ok(PredictedCall::Unchanged),
+        };
+    }
+
+    let method = live.route.request.method_for(&parts.method);
+    let query = path.query().unwrap_or_default();
+    let Some(transcoder) = methods.transcoder() else {
+        return Ok(PredictedCall::Unknown);
+    };
+    if ConnectForm::new(method, headers, query).is_some()
+        && transcoder.method(path.path()).is_some()
+    {
+        return Ok(PredictedCall::Unknown);
+    }
+
+    let call = with_parameters(transcoder.find(method, path)?, query, live, apis);
+    if call.takes_stream() || headers.contains_key(header::CONTENT_ENCODING) {
+        return Ok(PredictedCall::Unknown);
+    }
+
+    call.encode(body, query, headers.get(header::CONTENT_TYPE))?;
+    Ok(PredictedCall::Translated(call.path().clone()))
+}
+
+/// Tells a call which parameters of its query name the version of the route's API, and which the
+/// route sets.
+fn with_parameters(
+    call: GrpcCall,
+    query: &str,
+    live: &LiveRoute,
+    apis: &[Arc<ApiConfig>],
+) -> GrpcCall {
+    if query.is_empty() {
+        return call;
+    }
+
+    let api = live.version.as_deref().map(|(name, _)| name);
+    let sources = apis.iter().filter(|it| Some(&it.name) == api);
+    let of_version = sources
+        .flat_map(|api| &api.sources)
+        .filter_map(|source| match source {
+            VersionSource::Query(name) => Some(name.clone()),
+            _ => None,
+        });
+
+    let edits = &live.route.request;
+    let fixed = edits.query_set.iter().map(|(name, _)| name);
+    let computed = edits.query_templates.iter().map(|(name, _)| name);
+    call.with_route_parameters(of_version.collect())
+        .with_set_parameters(fixed.chain(computed).cloned().collect())
+}
+
 /// Finds the gRPC method that the request's path names, as in `/package.Service/Method`.
 fn named_method(transcoder: Option<&Transcoder>, request: &UpstreamRequest) -> Option<GrpcCall> {
     transcoder?.method(request.path.path())
@@ -172,12 +251,7 @@ impl CallRequest<'_> {
         let headers = &self.request.headers;
         let query = target.query().unwrap_or_default();
         let content_type = headers.get(header::CONTENT_TYPE).cloned();
-        let call = if query.is_empty() {
-            call
-        } else {
-            call.with_route_parameters(self.version_parameters())
-                .with_set_parameters(self.parameters_set_by_route())
-        };
+        let call = with_parameters(call, query, self.live, self.context.apis);
 
         let stream = call.stream_form(headers);
         let is_head = self.request.method == Method::HEAD;
@@ -276,35 +350,6 @@ impl CallRequest<'_> {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
 
         Ok(PendingCall::Web(form))
-    }
-
-    /// The parameters in which callers name the version of the route's API.
-    fn version_parameters(&self) -> Vec<Arc<str>> {
-        let Some((name, _)) = self.live.version.as_deref() else {
-            return Vec::new();
-        };
-
-        let sources = self
-            .context
-            .apis
-            .iter()
-            .filter(|api| api.name == *name)
-            .flat_map(|api| &api.sources);
-
-        sources
-            .filter_map(|source| match source {
-                VersionSource::Query(name) => Some(name.clone()),
-                _ => None,
-            })
-            .collect()
-    }
-
-    /// Returns the names of the query parameters that the route sets.
-    fn parameters_set_by_route(&self) -> Vec<Arc<str>> {
-        let edits = &self.live.route.request;
-        let fixed = edits.query_set.iter().map(|(name, _)| name);
-        let computed = edits.query_templates.iter().map(|(name, _)| name);
-        fixed.chain(computed).cloned().collect()
     }
 
     /// Limits each message of an untranslated client stream to `message_max`, in place of the

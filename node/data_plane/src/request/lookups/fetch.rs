@@ -21,7 +21,7 @@ use ::bodies::{
     content_head::ContentHead,
     fault::BodyFault,
     looked_up::{LookedUp, LookupUse},
-    memory::ReservedMemory,
+    memory::{MemoryBudget, ReservedMemory},
 };
 use ::cache::{
     outcome::CacheResult,
@@ -29,7 +29,7 @@ use ::cache::{
 };
 use actors::service::choice::Affinity;
 use bytes::Bytes;
-use config::{LookupConfig, ValueTemplatePart};
+use config::{GivenAnswer, LookupConfig, ValueTemplatePart};
 use http::{HeaderMap, Response, StatusCode, header, request::Parts};
 use live::{auth::HeaderEdit, snapshot::LiveLookup};
 use std::{sync::Arc, time::Duration};
@@ -91,6 +91,13 @@ impl Ended {
 }
 
 impl Failure {
+    pub(super) fn into_rejection(self) -> Rejection {
+        match self {
+            Self::Value(rejection) => rejection,
+            _ => Rejection::LookupFailed,
+        }
+    }
+
     fn refusal(&self) -> Option<&ValueRefusal> {
         match self {
             Self::Value(Rejection::Value(refusal)) => Some(refusal),
@@ -168,7 +175,8 @@ async fn response(
     let values = Values {
         admitted,
         parts,
-        context,
+        listener: &context.connection.settings.listener.name,
+        facts: &*context,
     };
     let to = Outgoing {
         route: &lookup.route,
@@ -223,10 +231,7 @@ async fn judge(
     let config = &lookup.config;
     let status = response.status();
 
-    // The request may begin at a fallback of its route, and go on to another.
-    let routes = [admitted.primary_route, admitted.live_route];
-    let reads = routes.map(|live| live.route.named_headers.lookup_reads());
-    let used = LookupUse::new(config, reads.into_iter().flatten());
+    let used = use_by(admitted, config);
 
     let stored = response.extensions().get::<StoredBodyId>();
     let stored = stored.map(|body| (looked_up_key(body.id, used.fingerprint()), body.route));
@@ -263,6 +268,43 @@ async fn judge(
         store.insert(key, Item::LookedUp(values.clone(), route));
     }
     Ok(answered(values, Some(memory), context))
+}
+
+/// Judges the answer that a test gives, as [`judge`] does a service's.
+pub(super) fn judge_given(
+    lookup: &LiveLookup,
+    given: &GivenAnswer,
+    admitted: &AdmittedRequest<'_>,
+) -> Result<Ended, Failure> {
+    let (config, status) = (&lookup.config, given.status);
+    if config.pass_statuses.contains(&status.as_u16()) {
+        let headers = Vec::new();
+        return Ok(Ended::Refused { status, headers });
+    }
+    if !status.is_success() {
+        return Err(Failure::Status(status));
+    }
+    if given.body.len() as u64 > config.max_body.0 {
+        return Err(Failure::TooLarge);
+    }
+
+    let head = ContentHead::from_headers(&given.headers);
+    let parsed = use_by(admitted, config).parse(&given.body, &head, &MemoryBudget::default());
+    let value = LookupValues {
+        values: Arc::new(parsed.map_err(Failure::Body)?.0),
+        _memory: None,
+    };
+    Ok(Ended::Answered {
+        value,
+        is_cached: false,
+    })
+}
+
+fn use_by(admitted: &AdmittedRequest<'_>, config: &Arc<LookupConfig>) -> LookupUse {
+    // The request may begin at a fallback of its route, and go on to another.
+    let routes = [admitted.primary_route, admitted.live_route];
+    let reads = routes.map(|live| live.route.named_headers.lookup_reads());
+    LookupUse::new(config, reads.into_iter().flatten())
 }
 
 /// Reads the body. Unlike a route's `total`, which a slow caller can use up, a lookup's `timeout`

@@ -5,7 +5,7 @@ use super::request::is_header_value;
 use crate::request::{
     features::conditions::Request,
     rejection::{Rejection, ValueRefusal},
-    state::{admitted::AdmittedRequest, context::RequestContext, lookup_results::LookupResults},
+    state::{admitted::AdmittedRequest, facts::RequestFacts, lookup_results::LookupResults},
     values::template_context::TemplateContext,
 };
 use config::{Expression, RequestRewrite, SetIn, ValueTemplate, ValueTemplatePart};
@@ -19,7 +19,7 @@ pub(super) struct Missing<'a> {
 pub(super) fn first_missing<'a>(
     admitted: &AdmittedRequest<'a>,
     parts: &Parts,
-    context: &RequestContext,
+    facts: &impl RequestFacts,
 ) -> Option<Missing<'a>> {
     let values = Values {
         results: admitted.checked.lookups()?,
@@ -29,7 +29,7 @@ pub(super) fn first_missing<'a>(
             parts,
             identity: admitted.identity.as_deref(),
         },
-        context,
+        facts,
     };
 
     let route = &admitted.live_route.route;
@@ -44,13 +44,13 @@ pub(super) fn first_missing<'a>(
         .find_map(|(template, place)| values.missing_in(template, place))
 }
 
-struct Values<'a> {
+struct Values<'a, F> {
     results: &'a LookupResults,
     request: Request<'a>,
-    context: &'a RequestContext,
+    facts: &'a F,
 }
 
-impl Values<'_> {
+impl<F: RequestFacts> Values<'_, F> {
     fn missing_in<'t>(&self, template: &'t ValueTemplate, place: SetIn) -> Option<Missing<'t>> {
         let parts = &template.0;
         let mut needed = parts.iter().filter(|part| self.is_needed(part, place));
@@ -67,7 +67,7 @@ impl Values<'_> {
             route: &self.request.live.route,
             checked: self.request.checked,
             identity: self.request.identity,
-            request_id: self.context.request_id(),
+            request_id: self.facts.request_id(),
         };
         let is_rendered = match place {
             SetIn::Header => others.header_of_template(template).is_some(),
@@ -114,7 +114,7 @@ impl Values<'_> {
             ValueTemplatePart::Computed(expression) => {
                 match self
                     .request
-                    .run(expression, self.context, Expression::required_text)
+                    .run(expression, self.facts, Expression::required_text)
                 {
                     Ok(text) => text.is_some_and(|text| !fits(&text, place)),
                     Err(_) => true,

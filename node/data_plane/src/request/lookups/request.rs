@@ -6,12 +6,12 @@ use crate::request::{
     features::conditions::{Request, grpc_field},
     rejection::{Rejection, ValueRefusal},
     send::outgoing::OwnRequest,
-    state::{admitted::AdmittedRequest, context::RequestContext, upstream_request::AttemptBody},
+    state::{admitted::AdmittedRequest, facts::RequestFacts, upstream_request::AttemptBody},
     values::{caller_values, credentials::ServiceHeaders, template_context::TemplateContext},
 };
 use config::{
-    Expression, HeaderEditValue, Input, InputValue, PathTemplatePart, SentValue, ValueTemplate,
-    ValueTemplatePart, percent,
+    Expression, HeaderEditValue, Input, InputValue, ListenerName, PathTemplatePart, SentValue,
+    ValueTemplate, ValueTemplatePart, percent,
 };
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
 use live::snapshot::LiveLookup;
@@ -22,13 +22,14 @@ use std::{borrow::Cow, sync::Arc};
 const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*;q=0.1");
 
 /// The caller's request, as the source of a lookup's values.
-pub(super) struct Values<'a> {
+pub(super) struct Values<'a, F> {
     pub(super) admitted: &'a AdmittedRequest<'a>,
     pub(super) parts: &'a Parts,
-    pub(super) context: &'a RequestContext,
+    pub(super) listener: &'a ListenerName,
+    pub(super) facts: &'a F,
 }
 
-impl Values<'_> {
+impl<F: RequestFacts> Values<'_, F> {
     /// `headers` are those of the trace, to which the lookup's own are added.
     pub(super) fn request(
         &self,
@@ -78,12 +79,11 @@ impl Values<'_> {
         for mark in self.parts.headers.get_all(CDN_LOOP) {
             headers.append(CDN_LOOP, mark.clone());
         }
-        let listener = &self.context.connection.settings.listener.name;
         let added = AddedHeaders {
             host: None,
             caller: None,
-            request_id: self.context.request_id(),
-            loop_mark: Some(self.admitted.live_route.loop_marks.get(listener)),
+            request_id: self.facts.request_id(),
+            loop_mark: Some(self.admitted.live_route.loop_marks.get(self.listener)),
         };
         added.insert_into(&mut headers);
 
@@ -184,7 +184,7 @@ impl Values<'_> {
             parts: self.parts,
             identity: self.admitted.identity.as_deref(),
         };
-        let text = request.run(expression, self.context, Expression::required_text);
+        let text = request.run(expression, self.facts, Expression::required_text);
         text.map_err(|why| self.failure_of(expression, part, why))
     }
 
@@ -252,7 +252,7 @@ impl Values<'_> {
                     route: &live.route,
                     checked,
                     identity,
-                    request_id: self.context.request_id(),
+                    request_id: self.facts.request_id(),
                 };
                 let text = template.variable(*variable).ok_or_else(missing)?;
                 Ok(text.into_owned().into())

@@ -11,10 +11,13 @@ use super::{
     tally::TallyState,
 };
 use crate::request::{
-    admit::head::{asked_host, path_and_query},
+    admit::{
+        head::{asked_host, path_and_query},
+        hooks::AuthHooks,
+    },
     features::{bodies, login},
     rejection::Rejection,
-    state::{context::RequestContext, head::CheckedRequest},
+    state::{context::RequestContext, facts::RequestFacts, head::CheckedRequest},
     values::credentials::ServiceHeaders,
 };
 use actors::credentials::{
@@ -22,16 +25,18 @@ use actors::credentials::{
     identity::{Client, Credential, Identity},
     token_verifier::TokenRefusal,
 };
+use config::{GivenAnswers, ProviderName};
 use http::{HeaderMap, header, request::Parts};
 use live::{
     auth::{
-        ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, Introspector, Issuer,
-        LiveAuthMethod,
+        ExternalAccept, ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit,
+        Introspector, Issuer, LiveAuthMethod,
     },
     snapshot::LiveProvider,
 };
+use outbound::upstream::PrivateConnections;
 use protocol::{head_checks, incoming_body::IncomingBody};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use telemetry::{metrics::CACHED_DECISIONS, otlp::CallPurpose};
 
 // Whether the trace span of a call to an external service is marked as an error.
@@ -97,16 +102,9 @@ impl PendingIdentity {
                 _ => unreachable!("a provider waits for what its own method needs"),
             };
 
-            let state = self.record_answer(&inquiry, position, answer, access_token, context);
-            if state == TallyState::Decided {
+            let answer = (answer, access_token);
+            if self.record_deferred(&inquiry, position, answer, &mut edits, context) {
                 break;
-            }
-
-            if self.tally.checks_each() {
-                // With `any` or `optional`, the loop goes on only after a refusal. An external
-                // service may have accepted the caller before the route's access rules refused it,
-                // and its header edits must not reach the endpoint.
-                edits.clear();
             }
         }
 
@@ -116,6 +114,66 @@ impl PendingIdentity {
         }
 
         self.finish(edits, request, parts)
+    }
+
+    /// Identifies the caller as [`Self::resolve`] does, with the answers that a test gives for
+    /// external services. `Err` names a provider that would have to be asked.
+    pub fn resolve_given(
+        mut self,
+        request: &MatchedRequest<'_>,
+        parts: &mut Parts,
+        answers: &GivenAnswers,
+        hooks: &mut impl AuthHooks,
+    ) -> Result<Result<Option<Arc<Identity>>, Rejection>, ProviderName> {
+        let live = request.live_route;
+        let inquiry = Inquiry::for_route(live, parts, request.checked);
+        let mut edits = Vec::new();
+
+        for (position, _) in std::mem::take(&mut self.waiting) {
+            let provider = &live.providers[position];
+            let name = &provider.provider.name;
+            let (LiveAuthMethod::External(service), Some(given)) =
+                (&provider.method, answers.get(name.as_str()))
+            else {
+                return Err(name.clone());
+            };
+
+            let known = self.tally.identity().map(|identity| &**identity);
+            let (target, private) = (path_and_query(request.checked), OnceLock::new());
+            let asked = question(request, parts, known, (&target, &private), hooks);
+            let answer = match service.judge_given(&asked, given) {
+                Ok(accepted) => Ok(told_identity(accepted, name.as_str(), &mut edits)),
+                Err(ExternalRefusal::Refused(response)) => Err(IdentityRefusal::External(response)),
+                Err(ExternalRefusal::Unavailable) => Err(IdentityRefusal::ExternalUnavailable),
+            };
+
+            if self.record_deferred(&inquiry, position, (answer, None), &mut edits, hooks) {
+                break;
+            }
+        }
+
+        Ok(self.finish(edits, request, parts))
+    }
+
+    /// Records the answer of a provider that has waited, with the access token of its session.
+    /// Returns whether that decides.
+    fn record_deferred(
+        &mut self,
+        inquiry: &Inquiry<'_>,
+        position: usize,
+        (answer, access_token): (Result<Arc<Identity>, IdentityRefusal>, Option<HeaderEdit>),
+        edits: &mut Vec<HeaderEdit>,
+        hooks: &mut impl AuthHooks,
+    ) -> bool {
+        let state = self.record_answer(inquiry, position, answer, access_token, hooks);
+        if state == TallyState::Open && self.tally.checks_each() {
+            // With `any` or `optional`, only a refusal leaves it open. An external service may have
+            // accepted the caller before the route's access rules refused it, and its header edits
+            // must not reach the endpoint.
+            edits.clear();
+        }
+
+        state == TallyState::Decided
     }
 
     /// Writes the headers that the providers pass to the endpoint, and returns the outcome. `edits`
@@ -204,29 +262,20 @@ async fn ask_service(
     edits: &mut Vec<HeaderEdit>,
     context: &mut RequestContext,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
-    let checked = request.checked;
     let name = provider.provider.name.as_str();
-    let path_and_query = path_and_query(checked);
+    let target = path_and_query(request.checked);
+    let trace = context.begin_call(CallPurpose::Authorize, name, &parts.headers);
+    let private = &context.connection.private;
     let question = ExternalAuthRequest {
-        headers: headers_for_service(parts, checked, known),
-        trace: context.begin_call(CallPurpose::Authorize, name, &parts.headers),
-        caller: known,
-        route: request.live_route.route.id.as_str(),
-        method: &parts.method,
-        scheme: checked.origin.scheme.as_str(),
-        host: asked_host(checked),
-        path_and_query: &path_and_query,
-        client_ip: checked.origin.client_ip,
-        request_id: context.request_id().as_str(),
+        trace,
         is_h1: context.is_h1(),
-        private: &context.connection.private,
-        received: context.wall_time(),
+        ..question(request, parts, known, (&target, private), context)
     };
 
     // Operators can have the cluster forget cached answers, so that the service is asked again.
     let forgotten = &context.environment().keys.issued.forgotten;
     let (answer, is_cached) = service.decide(context.world(), &question, forgotten).await;
-    let accepted = match answer {
+    let mut accepted = match answer {
         Ok(accepted) => accepted,
         Err(ExternalRefusal::Refused(response)) => {
             context.end_call(name, "refused", ANSWERED);
@@ -246,14 +295,50 @@ async fn ask_service(
         context.end_call(name, GRANTED, ANSWERED);
     }
 
-    edits.extend(accepted.request_edits);
-    context.service_edits.extend(accepted.response_edits);
+    context.service_edits.append(&mut accepted.response_edits);
+    Ok(told_identity(accepted, name, edits))
+}
 
-    let user = accepted.caller.user.unwrap_or_else(|| name.into());
+/// Describes a request to an external service, without a trace.
+fn question<'a>(
+    request: &MatchedRequest<'a>,
+    parts: &'a Parts,
+    known: Option<&'a Identity>,
+    (path_and_query, private): (&'a str, &'a OnceLock<Arc<PrivateConnections>>),
+    facts: &'a impl RequestFacts,
+) -> ExternalAuthRequest<'a> {
+    let checked = request.checked;
+    ExternalAuthRequest {
+        headers: headers_for_service(parts, checked, known),
+        trace: HeaderMap::new(),
+        caller: known,
+        route: request.live_route.route.id.as_str(),
+        method: &parts.method,
+        scheme: checked.origin.scheme.as_str(),
+        host: asked_host(checked),
+        path_and_query,
+        client_ip: checked.origin.client_ip,
+        request_id: facts.request_id().as_str(),
+        is_h1: true,
+        private,
+        received: facts.wall_time(),
+    }
+}
+
+/// Returns the caller that the service of `provider` has accepted, and adds its header edits to
+/// `edits`.
+fn told_identity(
+    accepted: ExternalAccept,
+    provider: &str,
+    edits: &mut Vec<HeaderEdit>,
+) -> Arc<Identity> {
+    edits.extend(accepted.request_edits);
+
+    let user = accepted.caller.user.unwrap_or_else(|| provider.into());
     let client = Arc::new(Client::external(user.clone()));
     let identity = Identity::new(client, Credential::External(user), Vec::new(), None)
         .with_claims(accepted.caller.groups, Claims::default());
-    Ok(Arc::new(identity))
+    Arc::new(identity)
 }
 
 /// Returns the request headers that an endpoint would receive for the caller `known`.

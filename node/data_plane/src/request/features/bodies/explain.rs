@@ -44,9 +44,11 @@ pub fn predict_for_explain(
     request_id: &RequestId,
     body: Option<Bytes>,
 ) -> Result<BodyProspect, Rejection> {
+    let has_lookup_results = admitted.checked.lookups().is_some();
+
     // A route's own response is rendered only to see whether that ends in a rejection.
     if let Some(template) = admitted.live_route.route.response_template()
-        && !template.reads_lookups()
+        && (has_lookup_results || !template.reads_lookups())
     {
         let variables = own_response::variables(template, admitted, parts, request_id);
         work::render_quickly(template, variables).map_err(own_response::rejection)?;
@@ -60,7 +62,7 @@ pub fn predict_for_explain(
     let head_shadow_violation = incoming.check_head(&|_parameter| true)?;
     let rules = incoming.rules();
     let content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
-    let has_body = body.is_some() || content_type.is_some();
+    let has_body = body.as_ref().is_some_and(|body| !body.is_empty()) || content_type.is_some();
     let last_step = if has_body { rules.steps().last() } else { None };
     let mut changed = last_step.map(|step| match step {
         BodyStep::Template(template) => (None, Some(template.content_type.clone())),
@@ -78,7 +80,7 @@ pub fn predict_for_explain(
     let (sent, body_shadow_violation) = match reading_for(&rules, body.is_empty()) {
         BodyReading::Refuse(fault) => return Err(fault.into()),
         BodyReading::Stream(shadow_violation) => ((body, content_type), shadow_violation),
-        BodyReading::Whole if needs_lookups(&rules) => {
+        BodyReading::Whole if needs_lookups(&rules) && !has_lookup_results => {
             return Ok(BodyProspect {
                 sent: None,
                 shadow: head_shadow_violation,

@@ -108,7 +108,7 @@ impl RouteTest {
         self.problem(
             crate::problem::codes::TEST_UNDECIDED,
             &format!("cannot be decided: {why}"),
-            "give the test what it lacks, or expect less",
+            "correct the test, give it what it lacks, or expect less",
         )
     }
 }

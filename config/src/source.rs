@@ -63,8 +63,9 @@ impl ConfigSource for OsSource {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        std::fs::read_dir(directory)?
-            .map(|entry| entry.map(|entry| entry.path()))
+        // The folder of a file that is named without one is the empty path.
+        std::fs::read_dir(Path::new(".").join(directory))?
+            .map(|entry| entry.map(|entry| directory.join(entry.file_name())))
             .collect()
     }
 
@@ -165,10 +166,6 @@ impl ConfigSource for OnlyVariables<'_> {
 
     fn has_external_values(&self) -> bool {
         false
-    }
-
-    fn assume(&self, assumption: Assumption) {
-        self.0.assume(assumption);
     }
 }
 

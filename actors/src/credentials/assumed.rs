@@ -105,7 +105,10 @@ fn of_token(
     };
 
     let has_plan = has_record || policy.claims.plan.is_some();
-    let plan = caller.plan.clone().filter(|_| has_plan).or(claimed.plan());
+    let plan = match &caller.plan {
+        Some(plan) if has_plan => Some(plan.clone()),
+        _ => claimed.plan(),
+    };
     let scopes = [&caller.scopes[..], &claimed.scopes].concat();
     let roles = [&caller.roles[..], &claimed.roles].concat();
     Identity::new(client, credential, scopes, plan).with_claims(roles, claimed.claims)

@@ -23,7 +23,7 @@ use config::{
     is_among,
     problem::codes,
     recording_source::{RecordedInputs, RecordingSource},
-    source::{OnlyVariables, WithoutExternalValues},
+    source::{Assumption, OnlyVariables, WithoutExternalValues, WithoutSecrets},
     source_text::Span,
 };
 use std::{
@@ -93,14 +93,15 @@ impl Assembler {
         self.check_change(documents, &[])
     }
 
-    /// Checks documents as `check_documents` does, but with the variables that `source` has.
-    pub fn check_with_variables(documents: &[Document], source: &dyn ConfigSource) -> LoadResult {
+    /// Checks documents as `check_documents` does, and also returns what they need of a node.
+    pub fn check_alone(documents: &[Document]) -> (LoadResult, BTreeSet<Assumption>) {
         let sources = Sources {
             documents: Some(documents),
             ..Sources::from_source(OwnFile::OfAnyNode)
         };
-        let cache = &mut DocumentCache::default();
-        assemble(sources, &OnlyVariables(source), cache).0
+        let source = WithoutSecrets::new(&WithoutExternalValues(None));
+        let loaded = assemble(sources, &source, &mut DocumentCache::default()).0;
+        (loaded, source.into_assumptions())
     }
 
     /// Checks documents as `check_documents` does, and reports a clash between two documents at the

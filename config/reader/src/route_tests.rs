@@ -31,6 +31,9 @@ pub struct ReadTests {
 pub fn read_tests(gateway: &GatewayConfig) -> ReadTests {
     let source = WithoutExternalValues(None);
     let mut r = ConfigReader::new(&source);
+    // Unlike a route, a test may name every header.
+    r.header_names.allows_underscores = true;
+
     let own = gateway.sources.iter();
     let own: Vec<_> = own
         .filter(|(_, it)| may_have_tests(it.as_bytes()))
@@ -119,10 +122,12 @@ fn caller(written: &CallerChoice) -> AssumedCaller {
         }
     };
 
+    // A token has them in one text.
+    let scopes = table.scopes.0.iter().flat_map(|it| it.split_whitespace());
     let (claims, attributes) = (table.claims.0.iter(), table.attributes.0.iter());
     AssumedCaller {
         client: table.client.as_deref().cloned(),
-        scopes: texts(&table.scopes.0),
+        scopes: scopes.map(Arc::from).collect(),
         roles: texts(&table.roles.0),
         plan: table.plan.as_deref().cloned(),
         claims: claims
@@ -146,8 +151,10 @@ fn answer(table: &AnswerTable, r: &mut ConfigReader<'_>) -> GivenAnswer {
 }
 
 fn expectations(table: &Spanned<ExpectTable>, r: &mut ConfigReader<'_>) -> Expectations {
-    let mut limits = table.limits.as_ref().map(|names| texts(names));
-    limits.iter_mut().for_each(|names| names.sort());
+    let mut limits = table.limits.as_ref().map(|names| texts(&names.0));
+    if let Some(names) = &mut limits {
+        names.sort();
+    }
 
     let headers = table.headers.0.iter();
     let expected = Expectations {
@@ -190,14 +197,19 @@ fn header_map(written: &SpannedMap<OneOrMany<Arc<str>>>, r: &mut ConfigReader<'_
     headers
 }
 
-/// Unlike a route, a test may name every header.
 fn header_name(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
-    let parsed = HeaderName::try_from(&*name.value).ok();
-    if parsed.is_none() {
-        let message = format!("invalid header name `{}`", name.value);
-        r.problems.error(codes::BAD_TEXT, name.at, message);
+    let start = name.strip_suffix('*').unwrap_or(name);
+    if let Ok(parsed) = r.header_names.parse(name)
+        && !start.contains('*')
+    {
+        return Some(parsed);
     }
-    parsed
+
+    let message = format!("invalid header name `{}`", name.value);
+    r.problems
+        .error(codes::BAD_TEXT, name.at, message)
+        .help("use letters, digits and `-`; an expected name may end with `*`");
+    None
 }
 
 fn texts(written: &[Spanned<Arc<str>>]) -> Vec<Arc<str>> {

@@ -299,8 +299,8 @@ codes! {
     /// credential, a secret, or the answer of a lookup. Such a test fails. Describe the caller in
     /// `as`, and give answers in `answers`.
     TEST_UNDECIDED = "E2082";
-    /// A token that is confined to some documents may test only their routes. Otherwise it could
-    /// keep other teams from changing theirs.
+    /// A token that is confined to some documents may test only requests that their routes get.
+    /// Otherwise it could keep other teams from changing or adding routes.
     FOREIGN_TEST = "E2083";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the

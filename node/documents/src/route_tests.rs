@@ -112,19 +112,24 @@ impl Documents {
     }
 }
 
-/// Returns the error for a confined operator's test of somebody else's route.
+/// Returns the error for a confined operator's test of a request that its routes do not get.
 fn foreign_route(
     test: &RouteTest,
     result: &TestResult,
     request: &ChangeRequest,
 ) -> Option<ConfigProblem> {
     let patterns = request.confinement.as_ref()?;
-    let owner = result.route.as_ref()?.document()?;
-    (!is_within_confinement(patterns, owner)).then(|| {
-        test.problem(
-            codes::FOREIGN_TEST,
-            &format!("gets a route of document `{owner}`, which this token may not change"),
-            "move the test to that document",
-        )
-    })
+    let what = match result.route.as_ref().and_then(SourceLocation::document) {
+        Some(owner) if is_within_confinement(patterns, owner) => return None,
+        Some(owner) => format!("gets a route of document `{owner}`"),
+        // Its own failure says more.
+        None if result.failure.is_some() => return None,
+        None => "gets no route".into(),
+    };
+
+    Some(test.problem(
+        codes::FOREIGN_TEST,
+        &format!("{what}, and this token may test only the routes of its own documents"),
+        "move the test to the route's document, or to `main`",
+    ))
 }

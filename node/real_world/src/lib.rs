@@ -438,9 +438,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut entries = std::fs::read_dir(directory)?
-            .map(|entry| entry.map(|entry| entry.path()))
-            .collect::<io::Result<Vec<_>>>()?;
+        let mut entries = config::ConfigSource::list(&config::OsSource::default(), directory)?;
         entries.sort();
         Ok(entries)
     }

@@ -103,7 +103,9 @@ impl<'a> Findings<'a> {
         let problems = offline.problems.iter().cloned().chain(referenced.warnings);
         let problems = problems.chain(std::mem::take(&mut tests.mistakes));
         let obstacle = |StartProblem { mut place, error }| {
-            place.iter_mut().for_each(|it| offline.move_to_disk(it));
+            if let Some(place) = &mut place {
+                offline.move_to_disk(place);
+            }
             (place, CliError::from(error))
         };
 

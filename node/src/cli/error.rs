@@ -322,6 +322,13 @@ const TABLE: &[(&str, &str)] = &[
          revision shown by `shoal config list`.",
     ),
     (
+        FOREIGN_FILE,
+        "`config export` aborted without writing any files. Either the directory contains a file \
+         that was not exported but would become part of a document on the next `shoal apply`: \
+         move the file, or export to an empty directory. Or the export would overwrite unapplied \
+         edits: apply them first, or pass `--overwrite`.",
+    ),
+    (
         UNLISTED_FOLDER,
         "A directory of documents has a folder with TOML files that no document in documents.toml \
          uses, so its routes and tests would silently be left out. List its document, move the \
@@ -332,13 +339,6 @@ const TABLE: &[(&str, &str)] = &[
         "`shoal diff OLD NEW` has found a change that has to be confirmed: protected requests \
          become open to all callers (`--allow-open`), or a document has left documents.toml \
          without `remove = true` (`--prune`).",
-    ),
-    (
-        FOREIGN_FILE,
-        "`config export` aborted without writing any files. Either the directory contains a file \
-         that was not exported but would become part of a document on the next `shoal apply`: \
-         move the file, or export to an empty directory. Or the export would overwrite unapplied \
-         edits: apply them first, or pass `--overwrite`.",
     ),
     (
         "E9001",

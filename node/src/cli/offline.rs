@@ -6,7 +6,7 @@ use super::{
     documents::{names, read_directory},
 };
 use ::config::{
-    Assumption, ConfigProblem, ConfigSource, Document, GatewayConfig, OsSource, SourceLocation,
+    Assumption, ConfigProblem, ConfigSource, Document, GatewayConfig, SourceLocation,
     source::WithoutSecrets,
 };
 use config_reader::{Assembler, LoadResult, directory::DocumentDirectory};
@@ -94,11 +94,10 @@ impl OfflineArgs {
                     |it| Assembler::default().assemble(own, it, documents),
                 )
             }
+            // Only a node's file says which variables a document may read.
             None => {
-                let source = OsSource::new((*context.environment).clone());
-                Offline::new(path, Loaded::Documents, (&source, true), |it| {
-                    Assembler::check_with_variables(documents, it)
-                })
+                let (loaded, assumed) = Assembler::check_alone(documents);
+                Offline::from_result(path, Loaded::Documents, loaded, Some(assumed))
             }
         };
 
@@ -122,7 +121,15 @@ impl Offline {
         } else {
             (load(source), None)
         };
+        Self::from_result(path, what, loaded, assumed)
+    }
 
+    fn from_result(
+        path: &Path,
+        what: Loaded,
+        loaded: LoadResult,
+        assumed: Option<BTreeSet<Assumption>>,
+    ) -> Self {
         Self {
             path: path.into(),
             what,

@@ -227,11 +227,7 @@ async fn the_verdict_of_a_test_is_what_a_running_node_does() {
         if !body.is_empty() {
             fields.push(format!("content-length: {}", body.len()));
         }
-        // A route without a provider passes a token on, and a test's caller has none to pass.
-        let has_provider = !["/open", "//open", "/asked", "/typed"]
-            .iter()
-            .any(|open| path.starts_with(open) && !path.contains(".."));
-        if !claims.is_null() && has_provider {
+        if !claims.is_null() {
             let token = key.sign(&issuer.claims(claims.clone()));
             fields.push(format!("authorization: Bearer {token}"));
         }
@@ -251,11 +247,16 @@ async fn the_verdict_of_a_test_is_what_a_running_node_does() {
         } else {
             format!("body = '{body}'")
         };
+        let token = if claims.is_null() {
+            ""
+        } else {
+            ", authorization = 'Bearer a.b.c'"
+        };
         for (file, expected) in tests.iter_mut().zip(expectations(&answer, sent)) {
             let _ = writeln!(
                 file,
                 "[[test]]\nrequest = '{method} http://shop.test{path}'\nfrom = '127.0.0.1'\n\
-                 headers = {{ {name} = '{value}' }}\n{body}\n{caller}\n{ANSWERS}\
+                 headers = {{ {name} = '{value}'{token} }}\n{body}\n{caller}\n{ANSWERS}\
                  expect = {{ {expected} }}"
             );
         }
@@ -324,6 +325,7 @@ async fn what_cannot_be_decided_fails_and_no_secret_can_be_guessed() {
         match = "/secret"
         service = "a"
         request.set.x-key = { file = "key" }
+        cache.ttl = "1m"
         [[route]]
         match = "/looked-up"
         service = "a"
@@ -367,6 +369,42 @@ async fn what_cannot_be_decided_fails_and_no_secret_can_be_guessed() {
             "no provider `kyes`",
         ),
         ("secret", "expect = {}", 3, "expects nothing"),
+        (
+            "secret",
+            "as = 'a'\nexpect.headers.x-api-key = false",
+            3,
+            "adds no header",
+        ),
+        (
+            "secret",
+            "as = 'a'\nheaders.x-api-key = 'any'\nexpect.headers.x-api-key = false",
+            0,
+            "passed",
+        ),
+        (
+            "secret",
+            "expect.headers.'x-*-for' = false",
+            3,
+            "may end with",
+        ),
+        (
+            "secret",
+            "as = 'a'\nexpect.headers.'x-k*' = false",
+            3,
+            "a secret value",
+        ),
+        (
+            "secret",
+            "as = 'a'\nexpect.headers.range = false",
+            3,
+            "depends on the cache",
+        ),
+        (
+            "secret",
+            "as = 'a'\nheaders.cache-control = 'only-if-cached'\nexpect.forwarded = true",
+            3,
+            "what the cache holds",
+        ),
         (
             "looked-up",
             "as = 'a'\nexpect.forwarded = false",
@@ -439,4 +477,24 @@ async fn every_offline_command_takes_a_directory_without_secrets_or_certificates
     folder.says("check all", 0, &[]).await;
     folder.write("all/teams/new/new.toml", "");
     folder.says("check all", 3, &["E6034", "all/teams"]).await;
+}
+
+#[tokio::test]
+async fn a_missing_variable_that_decides_about_requests_decides_no_test() {
+    let folder = Folder::with(
+        "include = ['*/tests.toml']\n[listen.main]\nbind = { env = 'BIND' }\n\
+         [auth.keys]\ntype = 'api_key'\n[[route]]\nmatch = '/'\nrespond = {}\n",
+    );
+    let test = "[[test]]\nrequest = 'GET /'\nexpect.status = 401\n";
+    folder.write("a/tests.toml", test);
+    let check = "check --without-secrets";
+    folder.says(check, 0, &["1 test passed", "BIND"]).await;
+
+    for setting in [
+        "[node]\ntrusted_proxies = [{ env = 'UNSET' }]",
+        "[limit.quota]\nrate = '1/s'\nmode = { env = 'UNSET' }",
+    ] {
+        folder.write("b/tests.toml", setting);
+        folder.says(check, 3, &["E2082", "UNSET"]).await;
+    }
 }

@@ -4,7 +4,7 @@ use super::{
     quantity::BoundedInt,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     section::section,
-    value::{OneOrMany, SpannedList, SpannedMap},
+    value::{OneOrMany, SpannedMap},
     value_schema::ValueSchema,
 };
 use config::{ExpectedHeader, problem::codes};
@@ -81,7 +81,7 @@ section! {
         status: BoundedInt<200, 599>,
         /// Whether the request goes to a service, at once or through a queue.
         forwarded: bool,
-        /// The `Location` of a route's or a listener's redirect.
+        /// The `Location` of a redirect.
         location: SharedStr,
         /// Id of the route, or of its version or operation.
         route: SharedStr,
@@ -89,11 +89,11 @@ section! {
         service: OneOrMany<SharedStr>,
         /// Path and query as the endpoint gets them.
         path: SharedStr,
-        /// Headers as the endpoint gets them: a value, `true` for any, or `false` for none. Others
-        /// are not compared.
+        /// Headers as the endpoint gets them: a value, `true` for any, or `false` for none. A name
+        /// may end with `*`. Others are not compared.
         headers: SpannedMap<ExpectedHeader> = {},
         /// Names of all enforced limits that count the request, in any order.
-        limits: SpannedList<SharedStr>,
+        limits: OneOrMany<SharedStr>,
     }
 }
 

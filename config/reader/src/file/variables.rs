@@ -398,8 +398,7 @@ fn read_from_environment(
         .iter()
         .all(|part| matches!(part, Part::Known(_)));
 
-    let section = r.current_keys().first().map(String::as_str);
-    if let Some("route" | "tunnel" | "defaults" | "api" | "lookup") = section {
+    if decides_requests(r.current_keys()) {
         for part in &expanded.parts {
             if let Part::Unknown(name) = part {
                 r.source().assume(Assumption::Rule(named_variable(name)));
@@ -407,6 +406,7 @@ fn read_from_environment(
         }
     }
 
+    let section = r.current_keys().first().map(String::as_str);
     if let Some("route" | "tunnel" | "defaults" | "auth") = section {
         r.node_values.push(NodeValueUse {
             at: node.at,
@@ -457,6 +457,24 @@ fn read_from_environment(
         .add_to_messages(count, &format!(" (from {})", names.join(", ")));
 
     Some(())
+}
+
+/// Whether a stand-in for the value at these keys could change the result of a test. The others say
+/// where something is, or how much of it there may be.
+fn decides_requests(keys: &[String]) -> bool {
+    let key = keys.last().map_or("", String::as_str);
+    let is_among = |names: &str| names.split(' ').any(|name| name == key);
+
+    match keys.first().map(String::as_str) {
+        Some("route" | "tunnel" | "defaults" | "api" | "lookup") => true,
+        Some("auth") => !is_among("issuer jwks discovery audiences tenants url client_id file ca"),
+        Some("limit") => !is_among("rate burst quota concurrent"),
+        Some("listen") => !is_among("bind cert key client_ca crl acme max_connections"),
+        Some("node") => is_among("trusted_proxies client_ip_headers"),
+        Some("service") => is_among("host base_path query name mode services"),
+        Some("processor") => is_among("mode"),
+        _ => false,
+    }
 }
 
 /// Reports a variable that has only separators, as `"$OFFICE,$VPN"` does if both are unset. A list

@@ -795,10 +795,10 @@ pub fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
 /// Returns the path and query as the endpoint gets them.
 fn sent_path(live: &LiveRoute, target: &ForwardTarget<'_>, parts: &Parts) -> String {
     let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
-    let raw = parts.extensions.get::<RawTarget>().filter(|_| is_sent_raw);
-    let path = raw.map_or(target.path.as_str().into(), |raw| {
-        String::from_utf8_lossy(&raw.0)
-    });
+    let path = match parts.extensions.get::<RawTarget>() {
+        Some(raw) if is_sent_raw => String::from_utf8_lossy(&raw.0),
+        _ => target.path.as_str().into(),
+    };
 
     target.to.service.service.path_below_base(&path).to_string()
 }

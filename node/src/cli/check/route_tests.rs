@@ -4,7 +4,9 @@ use crate::cli::{
     CliContext, count,
     offline::{Loaded, Offline},
 };
-use config::{ConfigOrigin, ConfigProblem, GatewayConfig, RouteTest};
+use config::{
+    ConfigOrigin, ConfigProblem, GatewayConfig, RouteTest, problem::codes::TEST_UNDECIDED,
+};
 use config_reader::{ReadTests, read_tests};
 use lifecycle::dry_run::DryRun;
 use live::start_error::StartError;
@@ -40,8 +42,10 @@ impl TestReport {
 
         let failures: Vec<_> = match offline.missing_rule() {
             Some(name) => {
-                let why = format!("routes depend on {name}, which is missing here");
-                tests.iter().map(|it| Some(it.undecided(&why))).collect()
+                let what = format!("cannot be decided without {name}");
+                let help = "provide it here; documents get it only with a node's file in `-c`";
+                let undecided = |it: &RouteTest| Some(it.problem(TEST_UNDECIDED, &what, help));
+                tests.iter().map(undecided).collect()
             }
             None => {
                 let plan = DryRun::without_secrets(context.world.clone(), gateway)?;

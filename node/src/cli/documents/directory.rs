@@ -82,12 +82,6 @@ fn read(
     let DocumentDirectory {
         index, documents, ..
     } = read_directory(&args.file, context, terminal)?;
-    if args.prune && documents.is_empty() {
-        return Err(CliError::usage(
-            format!("{INDEX} lists no documents, so `--prune` would remove all"),
-            "to remove documents, list them with `remove = true`",
-        ));
-    }
 
     let removed = index.iter().filter(|(_, entry)| entry.remove);
     Ok(Directory {
@@ -119,8 +113,8 @@ pub(crate) fn read_directory(
             ),
             DirectoryError::UnlistedFolder(_) => (
                 error::UNLISTED_FOLDER,
-                "list its document as `[NAME]` with `file = \"FOLDER/main-file.toml\"`, or move \
-                 the folder out of the directory",
+                "list its document as `[NAME]` with `file = \"FOLDER/main-file.toml\"`, or delete \
+                 the folder, or move it out of the directory",
             ),
         };
 
@@ -139,7 +133,7 @@ pub(crate) fn read_directory(
     for file in &directory.skipped_files {
         writeln!(
             terminal.err,
-            "skipped {}: not listed in {INDEX}",
+            "skipped {}: not listed in {INDEX}, and no document has it in `include`",
             file.display()
         )?;
     }

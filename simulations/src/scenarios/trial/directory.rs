@@ -53,10 +53,10 @@ fn checked(
     own: Option<&Path>,
     source: &dyn ConfigSource,
 ) -> Result<GatewayConfig, String> {
-    let (source, documents) = (&WithoutSecrets::new(source), &directory.documents);
+    let documents = &directory.documents;
     let loaded = match own {
-        Some(own) => Assembler::default().assemble(own, source, documents),
-        None => Assembler::check_with_variables(documents, source),
+        Some(own) => Assembler::default().assemble(own, &WithoutSecrets::new(source), documents),
+        None => Assembler::check_alone(documents).0,
     };
 
     loaded.gateway.ok_or_else(|| {

@@ -227,7 +227,11 @@ impl SimConfig {
 
         let mut made_up = MadeUp::default();
         let source = OsSource::new(environment.clone());
-        let path = if source.list(path).is_ok() {
+        let is_directory = source.list(path).is_ok();
+        let path = if is_directory {
+            // Only a node's file says which variables a document may read.
+            environment
+                .retain(|name, _| own.is_some() || name == config_reader::HOST_NAME_VARIABLE);
             let main;
             (main, made_up.in_place) = directory::as_files(path, own, &source)?;
             main
@@ -246,7 +250,10 @@ impl SimConfig {
             }
         }
 
-        let written = gateway_or_problems(recorded.loaded)?;
+        let written = gateway_or_problems(recorded.loaded).map_err(|problems| match own {
+            None if is_directory => problems + "documents get variables only with `-c FILE`",
+            _ => problems,
+        })?;
         Self::prepare(path, written, recorded.files, recorded.environment)
     }
 
@@ -368,7 +375,9 @@ impl SimConfig {
             gateway: written,
             regions,
         };
-        sim_config.load()?;
+        sim_config.load().map_err(|problems| {
+            format!("the simulator cannot play this configuration; after its changes, {problems}")
+        })?;
 
         Ok(sim_config)
     }
@@ -649,10 +658,12 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
 }
 
 /// Removes the settings for bodies, because simulated callers and endpoints send nothing that would
-/// fit a schema, a template or a gRPC method.
+/// fit a schema, a template or a gRPC method. Paths go too, because one may need a credential.
 fn remove_body_settings(table: &mut Table) {
     fn remove_from(table: &mut Table) {
-        table.retain(|key, _| !matches!(key, "openapi" | "operations" | "validate" | "grpc"));
+        for key in ["openapi", "operations", "operations_by", "validate", "grpc"] {
+            table.remove(key);
+        }
 
         // The endpoints of scenes report no cost.
         table.retain(|key, value| key != "cost" || !value.is_table());
@@ -663,7 +674,7 @@ fn remove_body_settings(table: &mut Table) {
         {
             side.as_table_mut()
                 .into_iter()
-                .for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body")));
+                .for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body" | "path")));
         }
     }
 
@@ -793,12 +804,15 @@ mod tests {
             [service.shop]
             endpoints = ["https://shop.internal", { url = "https://10.0.0.9:8443", region = "us" }]
             tls = { ca = "ca.pem" }
+            [auth.keys]
+            type = "api_key"
             [limit.few]
             rate = "5/s"
             [[route]]
             match = "/shop/{id}"
             service = "shop"
             limit = "few"
+            request.path = "/users/{client}"
             response.json.remove = "cost"
         "#;
 

@@ -58,6 +58,9 @@ async fn a_team_tests_only_its_own_routes() {
     let foreign = saying("b", "1") + &expecting("a", 200);
     assert_problem(&team.apply(&foreign).await, "E2083", "b");
 
+    let unserved = saying("b", "1") + &expecting("c", 404);
+    assert_problem(&team.apply(&unserved).await, "E2083", "b");
+
     let own = saying("b", "1") + &expecting("b", 200);
     assert_eq!(team.apply(&own).await.status, 201);
 }
@@ -88,6 +91,10 @@ async fn pruning_removes_what_the_token_may_change_and_is_rolled_back_whole() {
     assert_eq!(statuses().await, [200, 200]);
 
     let token = node.running().admin_token().reveal();
+    let nothing = json!({ "documents": {}, "remove": ["none"], "prune": true });
+    let refused = call(&node, token, "POST /v1/changes", "", &nothing).await;
+    assert!(refused.text().contains("would remove all"));
+
     call(&node, token, "POST /v1/changes", "", &directory).await;
     assert_eq!(statuses().await, [404, 404]);
 }

@@ -47,7 +47,11 @@ END
 
 const STORY: &str = r#"
     token=$(printf %032d 7)
-    ADMIN_TOKEN=$token TEAM_TOKEN=hush shoal run -c node.toml 2> ~/log &
+    ADMIN_TOKEN=$token TEAM_TOKEN=hush shoal run -c node.toml &> ~/log &
+    python3 -c 'import signal, socket
+endpoints = [socket.create_server(("127.0.0.1", 3001 + n)) for n in range(39)]
+print("listening", flush=True); signal.pause()' > ~/endpoints &
+    eventually 'grep listening ~/endpoints'
     with() { SHOAL_ADMIN=127.0.0.1:9901 SHOAL_TOKEN=$1 "${@:2}"; }
     eventually 'with $token shoal config list'
     viewer=$(with $token shoal admin token drift --role viewer)

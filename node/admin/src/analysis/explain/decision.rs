@@ -8,14 +8,14 @@ use super::{
 };
 use actors::credentials::{assumed, certificate::PresentedCertificate};
 use bytes::Bytes;
-use config::{GivenAnswers, LimitMode, TunnelKind};
+use config::{GivenAnswers, TunnelKind};
 use data_plane::request::{
     Admission, AdmittedRequest, Arrival, BodyProspect, EarlyAnswer, Rejection, admit, admit_tunnel,
     connection::ConnectionInfo, predict_for_explain, run_given_lookups, send::token_exchange,
     tunnel_head,
 };
 use futures_util::FutureExt;
-use http::{HeaderMap, HeaderValue, request::Parts};
+use http::{HeaderMap, request::Parts};
 use live::auth::certificate_of_pem;
 use protocol::{client_hello::normal_name, incoming_body::IncomingBody};
 use std::time::{Instant, UNIX_EPOCH};
@@ -73,12 +73,16 @@ impl ExplainContext<'_> {
 
         // The request of a test is whole, so it has an empty body if it has none.
         let body = request.body.as_deref().or(given.map(|_| ""));
-        let certificate = self.certificate_of(request)?;
+        let mut certificate = self.certificate_of(request)?;
+        if !connection.listener.asks_for_certificates() {
+            certificate = None;
+        }
+
         let began = self.world.now();
         let mut hooks = ExplainHooks {
             context: self,
             now: began,
-            certificate: certificate.filter(|_| connection.listener.asks_for_certificates()),
+            certificate,
             body: body.map(str::as_bytes),
             caller: request.caller.as_ref(),
             given,
@@ -97,7 +101,6 @@ impl ExplainContext<'_> {
 
         let mut prospect = BodyProspect::default();
         if let Some(Ok(admitted)) = &mut decision {
-            add_assumed_credentials(admitted, &mut parts.headers, &hooks);
             match self.prepare(admitted, (&parts, &arrival), &mut hooks) {
                 Some(Ok(found)) => prospect = found,
                 Some(Err(rejection)) => decision = Some(Err(rejection.into())),
@@ -142,7 +145,10 @@ impl ExplainContext<'_> {
             port: port.or(ports.first().copied()).unwrap_or_default(),
             listener,
             facts: parsed.connection_facts(ends_tls),
-            tls: (settings.tls.as_deref().filter(|_| ends_tls)).map(|tls| (tls, None)),
+            tls: match settings.tls.as_deref() {
+                Some(tls) if ends_tls => Some((tls, None)),
+                _ => None,
+            },
         };
 
         let is_connection = tunnel.is_some() || parsed.is_connection;
@@ -246,24 +252,5 @@ impl ExplainContext<'_> {
             return None;
         }
         prospect.rejection
-    }
-}
-
-/// Gives an assumed caller the headers of its credentials that providers pass on, so that it shows
-/// whether they reach the endpoint.
-fn add_assumed_credentials(
-    admitted: &AdmittedRequest<'_>,
-    headers: &mut HeaderMap,
-    hooks: &ExplainHooks<'_>,
-) {
-    for live in &admitted.live_route.providers {
-        let provider = &live.provider;
-        if hooks.trace.assumed_by.contains(&live.index)
-            && (provider.forwards_credential() || provider.mode == LimitMode::Shadow)
-        {
-            let mut credential = HeaderValue::from_static("Bearer assumed");
-            credential.set_sensitive(true);
-            headers.entry(&provider.header).or_insert(credential);
-        }
     }
 }

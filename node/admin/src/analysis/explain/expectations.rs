@@ -1,14 +1,27 @@
 //! Compares what a test expects with what would become of its request.
 
-use config::{Expectations, ExpectedHeader, RouteId, ServiceName};
+use config::{Expectations, ExpectedHeader, RouteId, ServiceName, covers_header};
 use http::{HeaderMap, HeaderName};
 use std::{fmt, sync::Arc};
+
+/// The headers that steps after those of a test may change.
+const NEGOTIATED: [&str; 7] = [
+    "accept-encoding",
+    "range",
+    "if-range",
+    "if-match",
+    "if-none-match",
+    "if-modified-since",
+    "if-unmodified-since",
+];
 
 pub(super) struct Outcome {
     /// The route, and then its version and its operation.
     pub(super) routes: Vec<RouteId>,
     /// The enforced limits that count the request, sorted.
     pub(super) limits: Vec<Arc<str>>,
+    /// The headers in which a real caller might have the credential that the test assumes.
+    pub(super) left_out: Vec<HeaderName>,
     pub(super) ending: Ending,
 }
 
@@ -62,6 +75,10 @@ pub(super) fn check(expected: &Expectations, outcome: &Outcome) -> Result<(), Un
         None => ending.to_string(),
     };
     if let Some(wanted) = expected.status {
+        let got = || match ending {
+            Ending::Forwarded(_) => got() + "; only `forwarded = true` can expect that",
+            _ => got(),
+        };
         require(status == Some(wanted), format_args!("status {wanted}"), got)?;
     }
     if let Some(wanted) = expected.is_forwarded {
@@ -83,7 +100,7 @@ pub(super) fn check(expected: &Expectations, outcome: &Outcome) -> Result<(), Un
     let is_about_sent =
         !expected.services.is_empty() || expected.path.is_some() || !expected.headers.is_empty();
     require(sent.is_some() || !is_about_sent, "forwarded", got)?;
-    sent.map_or(Ok(()), |sent| check_sent(expected, sent))?;
+    sent.map_or(Ok(()), |sent| check_sent(expected, sent, &outcome.left_out))?;
 
     let Some(wanted) = &expected.limits else {
         return Ok(());
@@ -95,7 +112,7 @@ pub(super) fn check(expected: &Expectations, outcome: &Outcome) -> Result<(), Un
     )
 }
 
-fn check_sent(expected: &Expectations, sent: &Sent) -> Result<(), Unmet> {
+fn check_sent(expected: &Expectations, sent: &Sent, left_out: &[HeaderName]) -> Result<(), Unmet> {
     let undecided = |why: &&str| Unmet::Undecided(why.to_string());
 
     let (services, service) = (&expected.services, sent.service.as_str());
@@ -113,16 +130,32 @@ fn check_sent(expected: &Expectations, sent: &Sent) -> Result<(), Unmet> {
     }
 
     for (name, wanted) in &expected.headers {
-        check_header(name, wanted, sent.headers.as_ref().map_err(undecided)?)?;
+        let headers = sent.headers.as_ref().map_err(undecided)?;
+        let is_unknown = |other: &&HeaderName| {
+            covers_header(name.as_str(), other.as_str()) && !headers.contains_key(*other)
+        };
+        if let Some(other) = left_out.iter().find(is_unknown) {
+            let why = format!("`as` adds no header, so give `{other}` a value in `headers`");
+            return Err(Unmet::Undecided(why));
+        }
+
+        check_header(name, wanted, headers)?;
     }
     Ok(())
 }
 
 fn check_header(name: &HeaderName, wanted: &ExpectedHeader, all: &HeaderMap) -> Result<(), Unmet> {
-    let lines = all.get_all(name);
+    let is_meant = |other: &str| covers_header(name.as_str(), other);
+    if let Some(other) = NEGOTIATED.into_iter().find(|it| is_meant(it)) {
+        let why = format!("header `{other}` depends on the cache and on edits of the response");
+        return Err(Unmet::Undecided(why));
+    }
+
+    let lines = all.iter().filter(|(other, _)| is_meant(other.as_str()));
+    let lines = Vec::from_iter(lines.map(|(_, value)| value));
     let is_secret = lines.iter().any(|value| value.is_sensitive());
-    let value = Vec::from_iter(lines.iter().map(super::header_text)).join(", ");
-    let is_sent = all.contains_key(name);
+    let is_sent = !lines.is_empty();
+    let value = Vec::from_iter(lines.into_iter().map(super::header_text)).join(", ");
     let got = || match (is_sent, is_secret) {
         (false, _) => "none".into(),
         (true, true) => "a secret value".into(),

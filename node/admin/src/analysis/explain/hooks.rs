@@ -75,7 +75,7 @@ pub(super) struct DecisionTrace {
     pub(super) has_route_at_other_listener: bool,
     identity: Option<Arc<Identity>>,
     /// The indexes of the providers for which the assumed caller has a credential.
-    pub(super) assumed_by: Vec<u32>,
+    assumed_by: Vec<u32>,
     /// Whether the request has a credential that only the keys of a running node can verify.
     has_unverified_credential: bool,
     /// The external provider or the lookup for which a test has no answer.

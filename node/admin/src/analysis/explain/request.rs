@@ -138,9 +138,11 @@ impl ExplainRequest {
         }
 
         if let Some(body) = &self.body {
-            parts
-                .headers
-                .insert(header::CONTENT_LENGTH, body.len().into());
+            if !parts.headers.contains_key(header::TRANSFER_ENCODING) {
+                parts
+                    .headers
+                    .insert(header::CONTENT_LENGTH, body.len().into());
+            }
             parts
                 .headers
                 .entry(header::CONTENT_TYPE)

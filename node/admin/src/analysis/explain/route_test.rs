@@ -5,16 +5,18 @@ use super::{
     decision::{Decided, Given},
     expectations::{self, Ending, Outcome, Sent, Unmet},
     head::{self, HeadInputs},
-    sent_path, verdict,
+    header_text, sent_path, verdict,
 };
+use cache::directives::RequestDirectives;
 use config::{
-    ClientAuth, LimitMode, LimitName, Route, RouteTest, TestResult, problem::codes::TEST_FAILED,
+    ClientAuth, ConfigProblem, LimitMode, LimitName, Route, RouteTest, TestResult,
+    problem::codes::TEST_FAILED,
 };
 use data_plane::request::{
-    AdmittedRequest, ForwardTarget, PredictedCall, Rejection, ResolvedAction, act::files,
-    features::queueing::enqueue_settings, predict_grpc_call,
+    AdmittedRequest, EarlyAnswer, ForwardTarget, PredictedCall, Rejection, ResolvedAction,
+    act::files, features::queueing::enqueue_settings, predict_grpc_call,
 };
-use http::Method;
+use http::{HeaderMap, Method, header};
 use live::snapshot::LiveRoute;
 use protocol::request_target::mask_parameters;
 use std::{collections::BTreeMap, sync::Arc};
@@ -50,17 +52,10 @@ impl ExplainContext<'_> {
         let unmet = outcomes.find_map(|it| expectations::check(&test.expected, &it).err());
 
         let route = live.as_ref().map(|live| live.route.place.clone());
-        let mut failure = unmet.map(|unmet| match unmet {
-            Unmet::Undecided(why) => test.undecided(&why),
-            Unmet::Failed(how) => test.problem(
-                TEST_FAILED,
-                &format!("failed: {how}"),
-                "`shoal explain` shows the steps",
-            ),
+        let failure = unmet.map(|unmet| ConfigProblem {
+            also: route.iter().cloned().collect(),
+            ..problem(test, unmet)
         });
-        failure
-            .iter_mut()
-            .for_each(|it| it.also.extend(route.clone()));
 
         TestResult { route, failure }
     }
@@ -70,6 +65,14 @@ impl ExplainContext<'_> {
             Some(ending) => ending,
             None => match decided.decision.take() {
                 Some(Ok(admitted)) => self.ending_of_admitted(admitted, &decided, test),
+                Some(Err(EarlyAnswer::Rejected(Rejection::External(ref refusal))))
+                    if let Some(to) = refusal.headers().get(header::LOCATION) =>
+                {
+                    ending_of(ExplainVerdict::Redirect {
+                        status: refusal.status().as_u16(),
+                        location: header_text(to),
+                    })
+                }
                 decision => ending_of(verdict(decision)),
             },
         };
@@ -85,10 +88,16 @@ impl ExplainContext<'_> {
             .collect();
         limits.sort();
 
+        let providers = self.snapshot.gateway.providers.iter();
+        let credentials = providers.flat_map(|provider| provider.headers());
+        let left_out =
+            credentials.filter(|name| test.caller.is_some() && !decided.sent.contains_key(*name));
+
         let routes = trace.outer_routes.iter().chain(&trace.route);
         Outcome {
             routes: routes.map(|live| live.route.id.clone()).collect(),
             limits,
+            left_out: left_out.cloned().collect(),
             ending,
         }
     }
@@ -130,6 +139,10 @@ impl ExplainContext<'_> {
         let route = &admitted.live_route.route;
         if let Some(why) = self.unanswered_processor(route, test) {
             return Ending::Undecided(why);
+        }
+
+        if let Some(why) = needs_state(admitted.live_route, decided.sent) {
+            return Ending::Undecided(why.into());
         }
 
         let may_be_file = matches!(decided.parts.method, Method::GET | Method::HEAD)
@@ -235,6 +248,27 @@ impl ExplainContext<'_> {
                 &inputs,
             )),
         }))
+    }
+}
+
+fn problem(test: &RouteTest, unmet: Unmet) -> ConfigProblem {
+    match unmet {
+        Unmet::Undecided(why) => test.undecided(&why),
+        Unmet::Failed(how) => {
+            let help = format!("`shoal explain --client-ip {}` shows the steps", test.from);
+            test.problem(TEST_FAILED, &format!("failed: {how}"), &help)
+        }
+    }
+}
+
+/// Says why the steps after admission may refuse a request, depending on what a node holds.
+fn needs_state(live: &LiveRoute, headers: &HeaderMap) -> Option<&'static str> {
+    if live.is_mcp && headers.contains_key("mcp-session-id") {
+        Some("a test has no MCP sessions")
+    } else if live.cache.is_some() && RequestDirectives::from_headers(headers).only_if_cached {
+        Some("`only-if-cached` depends on what the cache holds")
+    } else {
+        None
     }
 }
 

@@ -55,13 +55,20 @@ impl AdminRequest<'_> {
         let form = "expected {\"documents\": {\"NAME\": {\"main\": \"a.toml\", \
                     \"files\": {\"a.toml\": \"…\"}}}} with at least one document";
         let directory = super::read_object::<Directory>(self.json_within(DIRECTORY_BODY_MAX)?)
-            .filter(|directory| directory.documents.len() + directory.remove.len() > 0);
+            .filter(|it| it.prune || it.documents.len() + it.remove.len() > 0);
         let Directory {
             documents,
             mut remove,
             prune,
             mut expect,
         } = directory.ok_or_else(|| invalid(form.into()))?;
+        if prune && documents.is_empty() {
+            return Err(invalid(
+                "pruning with a directory without documents would remove all of them; list those \
+                 to remove instead"
+                    .into(),
+            ));
+        }
 
         let current = self.node.documents.current();
         if let Some(name) = remove.iter().find(|name| documents.contains_key(*name)) {

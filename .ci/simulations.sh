@@ -9,6 +9,7 @@ a_few_seeds() {
     "$built/shoal-sim" sweep churn --seeds 1..2 --once
     "$built/shoal-sim" sweep years --seeds 1..1 --once
     "$built/shoal-sim" sweep keys --seeds 1..3 --once
+    "$built/shoal-sim" sweep keys --seeds 155..155 --once
     "$built/shoal-sim" sweep within-limit --seeds 1..5 --once
 }
 

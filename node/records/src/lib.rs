@@ -23,7 +23,10 @@ mod record_writer;
 
 pub use self::record_writer::RecordWriter;
 
-use actors::credentials::api_keys::ApiKeyRegistry;
+use actors::credentials::{
+    api_keys::ApiKeyRegistry,
+    record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, from_json},
+};
 use cluster::{
     World,
     documents::ChangeRecord,
@@ -437,6 +440,32 @@ impl ReplicatedRecords {
             }
             record
         }))
+    }
+
+    /// Returns the clients to which a batch gives keys of this node, and which neither the batch nor
+    /// the node has. Such a key would be refused from the merge until its new client arrives.
+    pub fn missing_clients(&self, batch: &[u8]) -> Vec<RecordId> {
+        let records: BTreeMap<_, _> = read_batch(batch).flatten().map(|it| (it.id, it)).collect();
+        let state = self.state();
+        let is_held = |id| state.replica.encoded([id]).next().is_some();
+
+        let mut missing = BTreeSet::new();
+        for (id, record) in &records {
+            // Only an import gives a key to another client.
+            if record.kind == RecordKind::API_KEY
+                && record.end.is_none()
+                && is_held(*id)
+                && let Some(proof) = from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP))
+                && proof.source.is_some()
+                && let Some(client) = RecordId::parse(&proof.owner)
+                && !records.contains_key(&client)
+                && !is_held(client)
+            {
+                missing.insert(client);
+            }
+        }
+
+        missing.into_iter().collect()
     }
 
     /// Merges records that this node has [amended](Record::amend), and returns those that change.

@@ -25,7 +25,7 @@ use cluster::{
     log::LogLevel,
     offload_in_order,
     peers::{BATCH_MAX, Frame, PeerInfo},
-    replica::{Record, batches, hour_of},
+    replica::{Record, RecordId, batches, hour_of},
 };
 use differing_peers::{DifferingPeers, UNDER_WAY};
 use records::{BatchResult, ReplicatedRecords};
@@ -183,7 +183,8 @@ impl ClusterNode {
                 continue;
             };
 
-            if !batch.is_empty() {
+            // A comparison fetches the clients first, and then these records.
+            if !batch.is_empty() && self.missing_clients(records, &batch).await.is_empty() {
                 self.merge_records(records, &from, &region, batch).await;
             }
 
@@ -267,6 +268,16 @@ impl ClusterNode {
                 format_args!("{me} is missing cluster data (such as API keys) from {peer}: {why}"),
             );
         }
+    }
+
+    async fn missing_clients(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        batch: &Bytes,
+    ) -> Vec<RecordId> {
+        let (records, batch) = (records.clone(), batch.clone());
+        let find = move || records.missing_clients(&batch);
+        offload_in_order(&*self.world, WorkQueue::Records, find).await
     }
 
     /// Merges replicated records from a peer, forwards those that are new, and sends the peer those

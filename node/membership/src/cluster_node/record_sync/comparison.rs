@@ -127,13 +127,34 @@ impl Comparison<'_> {
             .await;
         let mut missing = &missing[..];
         while !missing.is_empty() {
-            let (asked, _) = missing.split_at(missing.len().min(ASKED_MAX));
-            let ids: Vec<u8> = asked.iter().flat_map(|id| id.0).collect();
-            let last = self.fetch_records("these", &ids).await?.last;
-            missing = &missing[count_answered(asked, last)..];
+            let (asked, batch) = self.fetch_first(missing).await?;
+            self.fetch_clients_of(&batch).await?;
+            missing = &missing[count_answered(asked, self.merge(batch).await.last)..];
         }
 
         Ok(())
+    }
+
+    /// Fetches the clients that the keys of a batch need, which may be in any leaf.
+    async fn fetch_clients_of(&mut self, keys: &Bytes) -> Result<(), String> {
+        let missing = self.node.missing_clients(self.records, keys).await;
+        let mut missing = &missing[..];
+        while !missing.is_empty() {
+            let (asked, batch) = self.fetch_first(missing).await?;
+            missing = &missing[count_answered(asked, self.merge(batch).await.last)..];
+        }
+
+        Ok(())
+    }
+
+    /// Asks for the first of these records. Returns their ids, and the reply.
+    async fn fetch_first<'i>(
+        &mut self,
+        ids: &'i [RecordId],
+    ) -> Result<(&'i [RecordId], Bytes), String> {
+        let asked = &ids[..ids.len().min(ASKED_MAX)];
+        let items: Vec<u8> = asked.iter().flat_map(|id| id.0).collect();
+        Ok((asked, self.fetch("these", &items).await?))
     }
 
     /// Fetches all records of the hash tree leaves in which this node has none: every leaf for a
@@ -142,11 +163,8 @@ impl Comparison<'_> {
         let mut differing = Vec::new();
         while !missing.is_empty() {
             let asked: Vec<u16> = missing.keys().copied().take(ASKED_MAX).collect();
-            let brought = !self
-                .fetch_records("whole", &big_endian(&asked))
-                .await?
-                .changed
-                .is_empty();
+            let batch = self.fetch("whole", &big_endian(&asked)).await?;
+            let brought = !self.merge(batch).await.changed.is_empty();
 
             let still = self
                 .read_replica(move |replica| {
@@ -174,14 +192,13 @@ impl Comparison<'_> {
         Ok(differing)
     }
 
-    async fn fetch_records(&mut self, page: &str, of: &[u8]) -> Result<BatchResult, String> {
-        let batch = self.fetch(page, of).await?;
+    async fn merge(&mut self, batch: Bytes) -> BatchResult {
         let result = self
             .node
             .merge_records(self.records, &self.peer.node, &self.peer.region, batch)
             .await;
         self.refusal = self.refusal.or(result.why_serious);
-        Ok(result)
+        result
     }
 
     async fn read_replica<T: Send + 'static>(

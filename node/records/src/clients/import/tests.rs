@@ -176,6 +176,29 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
 }
 
 #[test]
+fn a_node_knows_that_it_needs_the_new_client_of_a_key_before_the_key() {
+    let node = Fixture::new();
+    node.import_with(json!({}));
+    let peer = node.copy(2, |_| true);
+    let without_keys = node.copy(2, |it| it.kind != RecordKind::API_KEY);
+    node.import(json!([{ "sha256": ABC, "client": "bolt" }]));
+
+    let batch = |keeps: fn(&Record) -> bool| {
+        let all = node
+            .records
+            .with_replica(|it| Vec::from_iter(it.iter().filter(keeps)));
+        cluster::replica::batches(&all, usize::MAX).remove(0)
+    };
+    let (keys, all) = (batch(|it| it.kind == RecordKind::API_KEY), batch(|_| true));
+    assert_eq!(
+        peer.records.missing_clients(&keys),
+        [client_record_id("bolt", 0)]
+    );
+    assert_eq!(peer.records.missing_clients(&all), []);
+    assert_eq!(without_keys.records.missing_clients(&keys), []);
+}
+
+#[test]
 fn a_key_that_an_import_elsewhere_takes_from_a_disabled_client_is_refused_until_it_is_enabled() {
     // What each side of a partition does: imports the key for a client, or disables one.
     for (steps_here, steps_there) in [

@@ -401,6 +401,13 @@ impl Subjects {
         sum
     }
 
+    /// Whether a subject has served a request after `time`, as of the last reading.
+    pub fn has_served_after(&self, kind: SubjectKind, name: &str, time: Instant) -> bool {
+        let histories = lock(&self.histories);
+        let history = histories.get(&(kind, name.into()));
+        history.is_some_and(|(_, history)| history.has_served_after(time))
+    }
+
     /// Returns the requests of a subject since the node's start.
     pub fn totals(&self, kind: SubjectKind, name: &str) -> OutcomeCounts {
         let counters = lock(&self.counters);

@@ -386,6 +386,37 @@ async fn two_causes_are_two_incidents_and_blame_no_endpoint_or_change_without_re
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_of_a_route_is_blamed_for_a_dead_service_only_if_that_has_not_served_since() {
+    for is_dead_already in [false, true] {
+        let cluster = Cluster::new();
+        let mut origin = Some(
+            Origin::start(|exchange| {
+                Box::pin(exchange.answer("200 OK", "connection: close\r\n", ""))
+            })
+            .await,
+        );
+        let urls = Vec::from_iter(origin.iter().map(Origin::url));
+        let text = format!("{LISTENER}[service.up]\nendpoints = {urls:?}\n");
+        let seat = cluster.founder("a", "eu");
+        let before = text.clone() + &named_route("a", "respond = {}");
+        let node = seat.clone().with(&before).start().await;
+
+        origin.take_if(|_| is_dead_already);
+        change(&node, &seat, &(text + &named_route("a", "service = 'up'"))).await;
+        play(10, async |_| get_each(&node, &["/a"]).await).await;
+        drop(origin);
+        play(20, async |_| get_each(&node, &["/a"]).await).await;
+
+        let incident = only_incident(&node, &["is down"]).await;
+        assert_eq!(
+            incident["change"].is_object(),
+            is_dead_already,
+            "{incident:#}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_acknowledgement_holds_at_every_node_until_it_ends_or_the_incident_grows() {
     let cluster = Cluster::new();
     let (_seats, [a, b, c]) = together(cluster.three()).await;

@@ -294,9 +294,14 @@ pub(crate) fn own_problem(problem: CurrentProblem, node: &Node) -> NodeProblem {
     let wall = node.world.wall_time();
     let change = match (&service, kind.subject_kind()) {
         _ if kind.facts().severity == Severity::Note => None,
-        (Some(service), _) => {
-            Symptom::new(SubjectKind::Service, service, problem.lasts).possible_cause(node)
+        (Some(service), _) => Symptom {
+            is_outage: matches!(
+                kind,
+                ProblemKind::ServiceDown | ProblemKind::ServiceEmpty | ProblemKind::EndpointFailing
+            ),
+            ..Symptom::new(SubjectKind::Service, service, problem.lasts)
         }
+        .possible_cause(node),
         (None, Some(_)) if kind == ProblemKind::RouteUnreached => {
             changes::for_routes(node, wall - problem.lasts, UNREACHED_WITHIN)
         }

@@ -31,6 +31,8 @@ pub(super) struct Symptom<'a> {
     pub(super) is_own_refusal: bool,
     /// Whether the requests may be those of other routes or listeners.
     pub(super) has_moved_traffic: bool,
+    /// Whether the subject is a service, or an endpoint of it, that does not work for any request.
+    pub(super) is_outage: bool,
 }
 
 impl<'a> Symptom<'a> {
@@ -43,6 +45,7 @@ impl<'a> Symptom<'a> {
             served_ago: None,
             is_own_refusal: false,
             has_moved_traffic: false,
+            is_outage: false,
         }
     }
 
@@ -78,6 +81,7 @@ impl<'a> Symptom<'a> {
             .find(|change| {
                 times.contains(&change.at)
                     && self.is_touched(&change.diff, snapshot.routing_table())
+                    && !self.has_survived(change, node)
             });
         if let Some(change) = of_configuration {
             return Some(describe(&change, began));
@@ -97,6 +101,22 @@ impl<'a> Symptom<'a> {
             before_s: seconds_between(event.at, began),
             text: event.text,
             ..Change::default()
+        })
+    }
+
+    /// A change of routes can lead to a service that is out already, but cannot take one out. So it
+    /// is no cause if the service has served since.
+    fn has_survived(&self, change: &ConfigChange, node: &Node) -> bool {
+        if !self.is_outage || has(&change.diff.services, self.name) {
+            return false;
+        }
+
+        let age = node.world.wall_time().duration_since(change.at);
+        let at = node.world.now().checked_sub(age.unwrap_or_default());
+        at.is_some_and(|at| {
+            node.telemetry
+                .outcomes
+                .has_served_after(self.kind, self.name, at)
         })
     }
 

@@ -482,15 +482,17 @@ async fn every_offline_command_takes_a_directory_without_secrets_or_certificates
 #[tokio::test]
 async fn a_missing_variable_that_decides_about_requests_decides_no_test() {
     let folder = Folder::with(
-        "include = ['*/tests.toml']\n[listen.main]\nbind = { env = 'BIND' }\n\
+        "include = ['*/tests.toml']\n[listen.main]\nbind = '127.0.0.1:8080'\n\
+         [service.a]\nendpoints = [{ env = 'URL' }]\n\
          [auth.keys]\ntype = 'api_key'\n[[route]]\nmatch = '/'\nrespond = {}\n",
     );
     let test = "[[test]]\nrequest = 'GET /'\nexpect.status = 401\n";
     folder.write("a/tests.toml", test);
     let check = "check --without-secrets";
-    folder.says(check, 0, &["1 test passed", "BIND"]).await;
+    folder.says(check, 0, &["1 test passed", "URL"]).await;
 
     for setting in [
+        "[listen.other]\nbind = { env = 'UNSET' }",
         "[node]\ntrusted_proxies = [{ env = 'UNSET' }]",
         "[limit.quota]\nrate = '1/s'\nmode = { env = 'UNSET' }",
     ] {

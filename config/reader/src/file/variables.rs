@@ -469,7 +469,7 @@ fn decides_requests(keys: &[String]) -> bool {
         Some("route" | "tunnel" | "defaults" | "api" | "lookup") => true,
         Some("auth") => !is_among("issuer jwks discovery audiences tenants url client_id file ca"),
         Some("limit") => !is_among("rate burst quota concurrent"),
-        Some("listen") => !is_among("bind cert key client_ca crl acme max_connections"),
+        Some("listen") => !is_among("cert key client_ca crl acme max_connections"),
         Some("node") => is_among("trusted_proxies client_ip_headers"),
         Some("service") => is_among("host base_path query name mode services"),
         Some("processor") => is_among("mode"),

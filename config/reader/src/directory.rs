@@ -107,7 +107,7 @@ impl DocumentDirectory {
     }
 
     /// Notes the TOML files at or below `entry` that no document has. Refuses a whole folder of them,
-    /// which is a document that somebody has forgotten to list.
+    /// which is most likely a document that is missing from the index.
     fn note_unused(
         &mut self,
         entry: PathBuf,

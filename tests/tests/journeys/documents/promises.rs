@@ -43,7 +43,7 @@ async fn no_change_breaks_a_test_of_another_document_but_a_rollback_may() {
     assert_eq!(back.status, 200, "{}", back.text());
     assert_eq!(get(node.main(), "/a").await.status, 403);
 
-    // The test that the rollback has broken holds nobody else up.
+    // The test that the rollback has broken stops no other change.
     let report = applied(&node, "c", &saying("c", "1")).await.to_string();
     assert!(report.contains("does not pass today either"), "{report}");
 }
